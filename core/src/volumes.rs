@@ -166,7 +166,8 @@ fn data_on_node(view: &StoreView, task: &Task) -> Option<VolumeNode> {
 /// Returns the nodes to which the task's data restricts it, or none if any node will do.
 ///
 /// In order of precedence: the replica's own data, a project directory, data shared with other services of
-/// the stack, and data with a matching name that no other replica uses, as after `stack rm`.
+/// the stack, and data with a matching name that no other replica uses, as after `stack rm`: first
+/// the replica's, then that of its sharers.
 pub(crate) fn locations(view: &StoreView, task: &Task) -> Vec<DataLocation> {
     let (Some(service), Some(revision)) = (view.service(&task.service), view.revision(&task.revision_key()))
     else {
@@ -175,10 +176,15 @@ pub(crate) fn locations(view: &StoreView, task: &Task) -> Vec<DataLocation> {
     let (slot, spec) = (&task.slot, &revision.task);
     let location =
         existing_location(view, service, slot, spec).or_else(|| sharing::location(view, service, slot, spec));
-    location.map_or_else(
+    let found = location.map_or_else(
         || unclaimed::locations(view, service, slot, spec),
         |location| vec![location],
-    )
+    );
+    if found.is_empty() {
+        sharing::unclaimed_locations(view, service, slot, spec)
+    } else {
+        found
+    }
 }
 
 /// Returns the location of the replica's own data or of one of its project directories.

@@ -3,7 +3,7 @@
 //! If services share a volume or directory, directly or through a third service, their replicas with the same
 //! number run on one node. If they share a compose project directory, all their replicas run on one node.
 
-use super::{DataLocation, existing_location, is_path, names, project_volumes};
+use super::{DataLocation, existing_location, holds, identity, is_path, names, project_volumes, unclaimed};
 use crate::{
     host_paths,
     model::{HostPath, Service, Slot, Task, TaskSpec},
@@ -17,6 +17,17 @@ use std::{collections::BTreeSet, sync::Arc};
 pub(crate) struct Sharer<'a> {
     pub(crate) service: &'a Arc<Service>,
     name: String,
+}
+
+impl Sharer<'_> {
+    /// Turns a location of the sharer's data into one for the service that follows it.
+    fn at(&self, location: DataLocation) -> DataLocation {
+        DataLocation {
+            volume: self.name.clone(),
+            shared_with: Some(self.service.spec.name.clone()),
+            ..location
+        }
+    }
 }
 
 /// Returns the services that share data with this one, direct sharers first.
@@ -70,14 +81,9 @@ pub(super) fn location(
     spec: &TaskSpec,
 ) -> Option<DataLocation> {
     let sharers = sharers(view, service, slot, spec);
-    let with = |sharer: &Sharer<'_>, location: DataLocation| DataLocation {
-        volume: sharer.name.clone(),
-        shared_with: Some(sharer.service.spec.name.clone()),
-        ..location
-    };
     let stored = sharers.iter().find_map(|sharer| {
         let location = existing_location(view, sharer.service, slot, &sharer.service.spec.task)?;
-        Some(with(sharer, location))
+        Some(sharer.at(location))
     });
     if stored.is_some() {
         return stored;
@@ -94,7 +100,7 @@ pub(super) fn location(
             true => first_assigned(view, view.tasks_of_service(&sharer.service.id), &sharer.name),
             false => first_assigned(view, view.tasks_of_slot(&sharer.service.id, slot), &sharer.name),
         }?;
-        (!is_path(&sharer.name) || leads(view, sharer, &location, service)).then(|| with(sharer, location))
+        (!is_path(&sharer.name) || leads(view, sharer, &location, service)).then(|| sharer.at(location))
     });
     assigned.or_else(|| {
         let replicas = view
@@ -102,6 +108,37 @@ pub(super) fn location(
             .filter(|task| task.slot != *slot);
         first_assigned(view, replicas, project_volume?)
     })
+}
+
+/// Returns the nodes with used data that a sharer has yet to claim. A task elsewhere would draw the sharer away from it.
+pub(super) fn unclaimed_locations(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+) -> Vec<DataLocation> {
+    let is_used = |at: &DataLocation| {
+        view.node(&at.node)
+            .is_some_and(|node| !holds::is_stray(view, node, &at.volume))
+    };
+    let has_slot = |sharer: &&Sharer<'_>| {
+        identity::writer_number(slot) <= unclaimed::replica_count(sharer.service).max(1)
+    };
+    let locations = |sharer: &Sharer<'_>| -> Vec<DataLocation> {
+        let found = unclaimed::locations(view, sharer.service, slot, &sharer.service.spec.task);
+        found
+            .into_iter()
+            .filter(is_used)
+            .map(|it| sharer.at(it))
+            .collect()
+    };
+    let sharers = sharers(view, service, slot, spec);
+    sharers
+        .iter()
+        .filter(has_slot)
+        .map(locations)
+        .find(|it| !it.is_empty())
+        .unwrap_or_default()
 }
 
 /// Returns whether `service` must follow `sharer` to the node at `location`. It must if the shared directory

@@ -121,7 +121,7 @@ fn is_claimed(view: &StoreView, (service, slot): (&Service, &Slot), node: &Node,
 }
 
 /// Returns the number of replicas; a job counts as one.
-fn replica_count(service: &Service) -> u32 {
+pub(super) fn replica_count(service: &Service) -> u32 {
     if let Mode::Replicated { replicas } = service.spec.mode {
         replicas
     } else {

@@ -4,7 +4,7 @@ use super::{
     data::{add_node, create, nodes_of, service, volume, why},
     world::World,
 };
-use shoal_core::{model::*, planner::PlannerInput, volumes::identity};
+use shoal_core::{model::*, planner::PlannerInput, request::Request, volumes::identity};
 
 fn id(number: u64) -> DataId {
     DataId::mint(&mut IdGen::from_number(number))
@@ -99,6 +99,33 @@ fn recreated_replicas_find_their_own_copies() {
             let placed = &world.view().service_by_name("db").unwrap().volume_nodes;
             assert_eq!([&placed[&1].node, &placed[&2].node], [&nodes[0], &nodes[1]]);
         }
+    }
+}
+
+#[test]
+fn a_new_sharer_does_not_draw_a_recreated_service_away_from_its_data() {
+    // The tasks are placed in the order of their services' ids.
+    for seed in 0..8 {
+        let mut world = World::new(seed);
+        let [_, two] = ["n1", "n2"].map(|name| add_node(&mut world, name));
+        report(&mut world, &two, "data", 1, Some(("shop_db", 1)));
+        let mut pinned = service("dump", 1, volume("data"));
+        pinned.task.placement.constraints = vec!["node.hostname==n1".to_owned()];
+        let spec = StackSpec {
+            name: "shop".to_owned(),
+            services: [
+                ("db".to_owned(), service("db", 1, volume("data"))),
+                ("dump".to_owned(), pinned),
+            ]
+            .into(),
+            ..StackSpec::default()
+        };
+        world
+            .request(&Request::DeployStack { spec, prune: false })
+            .unwrap();
+        world.run_workers();
+        assert_eq!(nodes_of(&world, "shop_db"), [Some(two)]);
+        assert!(why(&world, "shop_dump").contains("shared with shop_db on node n2"));
     }
 }
 
