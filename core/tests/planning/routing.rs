@@ -414,7 +414,7 @@ fn dockers_rollback_never_leads_to_an_unpromoted_revision() {
     let mut world = with_canary(CanarySpec::default(), FailureAction::Pause);
     for image in ["web:2", "web:3"] {
         update(&mut world, false, |spec| {
-            image.clone_into(&mut spec.task.container.image)
+            image.clone_into(&mut spec.task.container.image);
         });
     }
     for _ in 0..2 {
