@@ -78,11 +78,18 @@ pub(super) fn check_refusal(view: &StoreView, message: &str) -> Result<(), Strin
     else {
         return Ok(());
     };
-    let volume = |text: &str| {
-        let mut names = text.rsplit([' ', '(', ')', ',']);
-        volume_of(&names.find_map(|name| view.service_by_name(name))?.spec.task)
+    let service = |text: &str| {
+        text.rsplit([' ', '(', ')', ','])
+            .find_map(|name| view.service_by_name(name))
     };
-    match volume(subject).is_some() && volume(subject) == volume(rule) {
+    let volume = |text: &str| volume_of(&service(text)?.spec.task);
+    // A node that is cut off before it reports a new volume can return with a second volume of that name.
+    let copy = |text: &str| {
+        let node = view.node(&service(text)?.volume_nodes.get(&1)?.node)?;
+        volumes::has(view, node, volume(text)?).then_some(&node.id)
+    };
+    let have_own_copies = copy(subject).zip(copy(rule)).is_some_and(|(a, b)| a != b);
+    match volume(subject).is_some() && volume(subject) == volume(rule) && !have_own_copies {
         true => Err(format!(
             "a volume's users keep each other from following it: {message}"
         )),
