@@ -299,8 +299,8 @@ impl<P: Planning> Planning for BuggyPlanner<P> {
             return self.inner.request(view, &request, ctx);
         }
         let mut result = self.inner.request(view, request, ctx);
-        if let Ok((changes, response)) = &mut result {
-            scheduling::corrupt_request(self.bug, changes, response);
+        if let Ok((_, response)) = &mut result {
+            scheduling::corrupt_request(self.bug, response);
         }
         result
     }

@@ -4,11 +4,11 @@ use super::PlantedBug;
 use crate::promises::volume_of;
 use shoal_core::{
     model::{
-        DesiredState, IdGen, Node, RestartCondition, Revision, RevisionKey, Service, Task, TaskId, TaskState,
+        DesiredState, IdGen, RestartCondition, Revision, RevisionKey, Service, Task, TaskId, TaskState,
         UpdateState, Wait, WaitCode,
     },
     request::{Response, StackAction},
-    store::{Change, ENTRY_VERSION, Object, StoreView},
+    store::{Change, Object, StoreView},
 };
 
 pub(super) fn corrupt(bug: PlantedBug, view: &StoreView, changes: &mut Vec<Change>, ids: &mut IdGen) {
@@ -38,22 +38,10 @@ pub(super) fn corrupt(bug: PlantedBug, view: &StoreView, changes: &mut Vec<Chang
     changes.extend(added);
 }
 
-/// Leaves an update out of a deploy's report, or records that every manager has the newest format.
-pub(super) fn corrupt_request(bug: Option<PlantedBug>, changes: &mut [Change], response: &mut Response) {
+/// Leaves an update out of a deploy's report.
+pub(super) fn corrupt_request(bug: Option<PlantedBug>, response: &mut Response) {
     if let (Some(PlantedBug::ChangeNotListed), Response::Stack { changes, .. }) = (bug, response) {
         changes.retain(|it| it.action != StackAction::Update);
-    }
-    for change in changes
-        .iter_mut()
-        .filter(|_| bug == Some(PlantedBug::FinalizedEarly))
-    {
-        if let Change::Put(Object::Node(node)) = change {
-            let mut node = Node::clone(node);
-            node.manager
-                .iter_mut()
-                .for_each(|it| it.entry_version = ENTRY_VERSION);
-            *change = node.into();
-        }
     }
 }
 

@@ -6,6 +6,7 @@
 use super::{ADMINISTRATOR, World};
 use crate::{
     administrator,
+    bugs::PlantedBug,
     client::{add_node_request, node},
     counters::Fault,
     network::MS,
@@ -77,7 +78,11 @@ impl World {
             let status = ManagerStatus {
                 raft_id: member.id,
                 address: format!("manager-{}:2377", member.id),
-                entry_version: member.newest_format,
+                entry_version: if self.options.bug == Some(PlantedBug::FinalizedEarly) {
+                    ENTRY_VERSION
+                } else {
+                    member.newest_format
+                },
             };
             match view.node(&id).map(|node| node.manager.as_ref()) {
                 None if member.active => Some(add_node_request(Box::new(node(id, Role::Manager)))),
