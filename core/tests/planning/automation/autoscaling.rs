@@ -193,6 +193,12 @@ fn the_update_of_a_sleeping_service_s_sidecar_ends() {
     pass(&mut rig.world, 10);
     let state = service(&rig.world, "side").update.as_ref().map(|it| it.state);
     assert_eq!(state, Some(UpdateState::Completed));
+    assert_eq!(
+        spread(&rig.world, "side"),
+        [1],
+        "the update wakes the service to try the sidecar"
+    );
+    assert_eq!(rig.load(400, 0, 0).last(), Some(&0));
     assert!(live(&rig.world, "side")[0].is_dormant());
     let wake = autoscaler::wake(&service(&rig.world, "web")).unwrap();
     run(&mut rig.world, &Request::ChangeAutomation(wake));
