@@ -151,7 +151,15 @@ impl<'a> Operator<'a> {
             .testbed
             .run(role, &format!("stack deploy -c {PROJECT}/compose.yaml {STACK}"))?;
         let revision = self.revision().with_context(|| outcome.to_string())?;
-        self.model.deploy(project, revision, outcome.has_succeeded)?;
+        // A deploy reports the folders that it leaves unchanged because their node is off.
+        let mut deployed = project.clone();
+        for service in &mut deployed.services {
+            let warning = format!("changes to ./{}conf are not deployed", service.name);
+            if self.testbed.off.is_some() && outcome.stderr.contains(&warning) {
+                service.version.file = self.model.expected.service(service.name)?.version.file;
+            }
+        }
+        self.model.deploy(&deployed, revision, outcome.has_succeeded)?;
         Ok(outcome)
     }
 
