@@ -11,6 +11,7 @@ pub(crate) mod destinations;
 mod endpoints;
 mod firewall;
 mod foreign;
+mod forwarding;
 mod from_host;
 mod host;
 mod links;
@@ -29,6 +30,7 @@ use std::net::IpAddr;
 
 pub(crate) use endpoints::endpoint_of;
 pub(crate) use foreign::{FIREWALLD, blockers};
+pub(crate) use forwarding::GUEST_LINKS;
 pub use scope::Scope;
 pub use settings::Setting;
 pub(crate) use settings::{of_host as settings_of_host, of_router as settings_of_router};
@@ -98,6 +100,7 @@ pub fn plan(tag: &Tag, desired: &Desired, observed: &Observed, scope: &Scope) ->
     tunnel::plan(tag, desired, observed, scope, &mut new_links, &mut changes);
     endpoints::plan(tag, desired, observed, scope, new_links, &mut changes);
     let mut gone = plan_tables(tag, desired, observed, scope, &mut changes);
+    forwarding::plan(desired, observed, &mut changes);
     foreign::plan(tag, observed, &mut changes);
     gone.extend(tunnel::clear(tag, desired, observed, scope, &mut changes));
     mesh::clear(desired, observed, scope, &mut changes);

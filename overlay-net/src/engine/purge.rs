@@ -1,5 +1,4 @@
-//! Removes Shoal's network objects from the host. IP forwarding stays enabled, because other software may
-//! rely on it.
+//! Removes Shoal's network objects from the host.
 //!
 //! Runs without an engine, and also works if none was ever opened.
 
@@ -8,8 +7,9 @@ use super::kernel::ChangeError;
 use crate::desired::Tag;
 use crate::netlink::NetlinkError;
 use crate::nft::{Family, NftSocket, Operation};
-use crate::plan;
+use crate::plan::{self, Setting};
 use crate::rtnl::{Request, RouteSocket};
+use std::fs;
 
 /// Removes the tables, rules and link of a tag from the calling thread's namespace. The router namespace
 /// disappears once its file and the containers are gone.
@@ -18,8 +18,33 @@ pub(crate) fn purge(tag: &Tag) -> Result<(), KernelError> {
         change: "purge the network",
         source,
     };
+    restore_forwarding(tag).map_err(failed)?;
     remove_tables(tag).map_err(failed)?;
     remove_link(tag).map_err(failed)?;
+    Ok(())
+}
+
+/// Disables forwarding if Shoal has enabled it, unless other containers or virtual machines have come to rely on it.
+fn restore_forwarding(tag: &Tag) -> Result<(), NetlinkError> {
+    let own = plan::host_link(tag);
+    let has_guests = |name: &str| name != own && plan::GUEST_LINKS.iter().any(|it| name.starts_with(it));
+    if RouteSocket::open()?
+        .links()?
+        .iter()
+        .any(|link| has_guests(&link.name))
+    {
+        return Ok(());
+    }
+    let path = |setting: Setting| format!("/proc/sys/net/{}", setting.path());
+    let has = |setting, value| fs::read_to_string(path(setting)).is_ok_and(|found| found.trim() == value);
+    for family in Family::ALL {
+        if has(Setting::Forward(family), "1")
+            && has(Setting::LoopbackForward(family), "0")
+            && let Err(error) = fs::write(path(Setting::Forward(family)), "0")
+        {
+            tracing::warn!(%error, "cannot disable IP forwarding again");
+        }
+    }
     Ok(())
 }
 

@@ -71,8 +71,10 @@ pub enum Operation {
         /// The rule.
         rule: Rule,
     },
-    /// Inserts a rule at the start of a chain.
+    /// Inserts a rule before another one.
     InsertRule {
+        /// The handle of the other rule.
+        before: u64,
         /// The chain.
         chain: String,
         /// The rule.

@@ -152,8 +152,9 @@ fn write(batch: &mut Batch, table: &TableName, operation: &Operation, sets: &mut
                 write_rule(m, name, chain, rule);
             });
         }
-        Operation::InsertRule { chain, rule } => {
+        Operation::InsertRule { chain, rule, before } => {
             put(wire::NFT_MSG_NEWRULE, wire::CREATE, &|m| {
+                m.u64_be(wire::NFTA_RULE_POSITION, *before);
                 write_rule(m, name, chain, rule);
             });
         }

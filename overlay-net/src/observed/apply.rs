@@ -194,10 +194,14 @@ impl Observed {
             found.ok_or_else(|| InvalidChange(format!("no chain {name}")))
         };
         match operation {
-            Operation::InsertRule { chain, rule } => {
+            Operation::AppendRule { chain, rule } | Operation::InsertRule { chain, rule, .. } => {
                 let mut inserted = crate::nft::ForeignRule::default();
                 inserted.rule.comment.clone_from(&rule.comment);
-                find(chain)?.rules.insert(0, inserted);
+                let rules = &mut find(chain)?.rules;
+                let is_next =
+                    |handle| matches!(operation, Operation::InsertRule { before, .. } if *before == handle);
+                let position = rules.iter().position(|it| is_next(it.rule.handle));
+                rules.insert(position.unwrap_or(rules.len()), inserted);
                 Ok(())
             }
             Operation::RemoveRule { chain, handle } => {
@@ -381,18 +385,13 @@ impl TableState {
                 self.chain(chain)?.rules.clear();
                 Ok(())
             }
-            Operation::AppendRule { chain, rule } | Operation::InsertRule { chain, rule } => {
+            Operation::InsertRule { .. } => reject("an insertion in Shoal's own table".to_owned()),
+            Operation::AppendRule { chain, rule } => {
                 let state = RuleState {
                     comment: rule.comment.clone(),
                     handle: 0,
                 };
-                let rules = &mut self.chain(chain)?.rules;
-                let position = if matches!(operation, Operation::InsertRule { .. }) {
-                    0
-                } else {
-                    rules.len()
-                };
-                rules.insert(position, state);
+                self.chain(chain)?.rules.push(state);
                 Ok(())
             }
             Operation::RemoveRule { chain, handle } => {

@@ -1,9 +1,9 @@
 //! Inserts accept rules into other tools' chains, because an accept in our own table cannot override their
 //! drop.
 //!
-//! Only well-known chains are changed: Docker's `DOCKER-USER`, the `FORWARD` chain of `iptables` (used by ufw
-//! and others), and firewalld's, unless firewalld has locked its table. Other chains are reported to the user
-//! instead.
+//! Only well-known chains are changed: the `FORWARD` chain of `iptables` (used by Docker, ufw and others), and
+//! firewalld's, unless firewalld has locked its table. Other chains are reported to the user instead. In `FORWARD`, the
+//! accept rules replace only the default verdict: they follow all of the operator's rules.
 
 use super::firewall::{input_is, output_is};
 use super::{Change, host_link};
@@ -15,8 +15,10 @@ use crate::observed::{Observed, Side};
 
 /// The filter table of `iptables`.
 pub(crate) const FOREIGN_TABLE: &str = "filter";
-const DOCKER: &str = "DOCKER-USER";
 const FORWARD: &str = "FORWARD";
+
+/// The chains in which ufw logs and applies its default verdict, without their prefix `ufw` or `ufw6`.
+const UFW_DEFAULTS: [&str; 3] = ["-after-logging-forward", "-reject-forward", "-track-forward"];
 /// The table of firewalld.
 pub(crate) const FIREWALLD: &str = "firewalld";
 const FIREWALLD_FORWARD: &str = "filter_FORWARD";
@@ -35,12 +37,12 @@ pub(super) fn plan(tag: &Tag, observed: &Observed, changes: &mut Vec<Change>) {
             } else {
                 Vec::new()
             };
-            let steps = compare(tag, chain, &wanted);
+            let steps = compare(tag, chain, &wanted, default_position(chain));
             operations.extend(steps.into_iter().map(|step| (name.clone(), step)));
         }
     }
     for chain in observed.foreign.iter().filter(|chain| is_open_firewalld(chain)) {
-        let steps = compare(tag, chain, &rules(tag)).into_iter();
+        let steps = compare(tag, chain, &rules(tag), 0).into_iter();
         operations.extend(steps.filter_map(|step| Some((chain.table_name()?, step))));
     }
     if !operations.is_empty() {
@@ -63,9 +65,11 @@ pub(crate) fn blockers<'a>(tag: &Tag, observed: &'a Observed) -> impl Iterator<I
         let managed = managed
             || is_open_firewalld(chain)
             || chain.table == FIREWALLD && firewalld_trusts(observed, &link);
+        let is_closed = chain.rules[..default_position(chain)]
+            .iter()
+            .any(|rule| rule.stops_all);
         chain.hook == Some(Hook::Forward)
-            && drops_by_default(chain)
-            && !managed
+            && (is_closed || (drops_by_default(chain) && !managed))
             && !accepts_link(chain, &link)
     })
 }
@@ -104,14 +108,23 @@ fn in_table(family: Family, observed: &Observed) -> impl Iterator<Item = &Foreig
 /// Returns the chain to insert our rules into, if there is one and they are needed.
 fn target_chain(family: Family, observed: &Observed) -> Option<&ForeignChain> {
     let forward = in_table(family, observed).find(|c| c.chain == FORWARD && c.hook == Some(Hook::Forward))?;
-    let docker = in_table(family, observed).find(|chain| chain.chain == DOCKER);
     // Chains that FORWARD jumps to may also drop, so insert our rules whenever it has foreign rules.
-    let needed = drops_by_default(forward)
-        || forward
-            .rules
-            .iter()
-            .any(|rule| !rule.rule.comment.starts_with("shoal-"));
-    docker.or(Some(forward)).filter(|_| needed || docker.is_some())
+    (drops_by_default(forward) || !forward.rules.iter().all(is_shoal)).then_some(forward)
+}
+
+/// Returns whether the rule belongs to any installation of Shoal.
+fn is_shoal(rule: &ForeignRule) -> bool {
+    rule.rule.comment.starts_with("shoal-")
+}
+
+/// Returns the index after the operator's last rule. From there on, the chain only applies its default verdict.
+fn default_position(chain: &ForeignChain) -> usize {
+    let is_ufw_default =
+        |name: &String| name.starts_with("ufw") && UFW_DEFAULTS.iter().any(|end| name.ends_with(end));
+    let is_default = |rule: &&ForeignRule| {
+        rule.stops_all || is_shoal(rule) || rule.jump.as_ref().is_some_and(is_ufw_default)
+    };
+    chain.rules.len() - chain.rules.iter().rev().take_while(is_default).count()
 }
 
 fn drops_by_default(chain: &ForeignChain) -> bool {
@@ -127,15 +140,12 @@ fn rules(tag: &Tag) -> Vec<Rule> {
     vec![accept(input_is(&link)), accept(output_is(&link))]
 }
 
-/// Returns the operations that put `wanted` before all rules of other tools and remove our other rules. Rules
-/// of another Shoal installation may come first.
-fn compare(tag: &Tag, chain: &ForeignChain, wanted: &[Rule]) -> Vec<Operation> {
+/// Returns the operations that put `wanted` at `position` and remove our other rules. Rules of another Shoal
+/// installation may come first.
+fn compare(tag: &Tag, chain: &ForeignChain, wanted: &[Rule], position: usize) -> Vec<Operation> {
     let mark = format!("{} ", host_link(tag));
     let ours = |rule: &&ForeignRule| rule.rule.comment.starts_with(&mark);
-    let first = chain
-        .rules
-        .iter()
-        .take_while(|rule| rule.rule.comment.starts_with("shoal-"));
+    let first = chain.rules[position..].iter().take_while(|rule| is_shoal(rule));
     let first: Vec<_> = first.filter(ours).map(|rule| &rule.rule.comment).collect();
     let existing: Vec<_> = chain.rules.iter().filter(ours).collect();
     if existing.len() == wanted.len() && first.into_iter().eq(wanted.iter().map(|rule| &rule.comment)) {
@@ -145,9 +155,17 @@ fn compare(tag: &Tag, chain: &ForeignChain, wanted: &[Rule]) -> Vec<Operation> {
         chain: chain.chain.clone(),
         handle: rule.rule.handle,
     });
-    let new = wanted.iter().rev().map(|rule| Operation::InsertRule {
-        chain: chain.chain.clone(),
-        rule: rule.clone(),
+    let next = chain.rules[position..].iter().find(|rule| !is_shoal(rule));
+    let new = wanted.iter().cloned().map(|rule| {
+        let chain = chain.chain.clone();
+        match next {
+            Some(next) => Operation::InsertRule {
+                chain,
+                rule,
+                before: next.rule.handle,
+            },
+            None => Operation::AppendRule { chain, rule },
+        }
     });
     old.chain(new).collect()
 }

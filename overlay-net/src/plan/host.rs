@@ -40,7 +40,7 @@ pub(super) fn plan(
     if current.is_some() && !scope.has_all_rules() {
         return Phases::default();
     }
-    let rules = ruleset(tag, family, desired);
+    let rules = ruleset(tag, family, desired, observed);
     let mut phases = rules.compare(current);
     // Collect the DNAT targets (VIPs or backends) that are being removed.
     for set in [PUBLISHED, PUBLISHED_AT] {
@@ -63,7 +63,7 @@ fn targets(family: Family, elements: Option<&BTreeMap<Key, Data>>) -> impl Itera
     })
 }
 
-fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
+fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) -> Ruleset {
     let mut rules = Ruleset::new(table(tag, family).name, Vec::new());
     let link = host_link(tag);
     sets(&mut rules, family, desired);
@@ -96,6 +96,9 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
         then(all([output_is(&link), redirected()]), &Verdict::Accept),
         then(output_is(&link), &Verdict::Drop),
     ]);
+    guards
+        .forward
+        .extend(super::forwarding::guard(family, desired, observed));
     rules.chain("forward", filter(Hook::Forward), guards.forward);
     if !guards.output.is_empty() {
         rules.chain(OUTPUT, filter(Hook::Output), guards.output);

@@ -12,6 +12,8 @@ use crate::observed::{Observed, Side};
 pub enum Setting {
     /// IP forwarding.
     Forward(Family),
+    /// IP forwarding on the loopback link, which marks whether Shoal has enabled `Forward`.
+    LoopbackForward(Family),
     /// `accept_ra` of a link: 1 accepts router advertisements only while forwarding is off, 2 always.
     AcceptRa(String),
     /// `rp_filter` of a link. The kernel uses the larger of this value and that of `all`.
@@ -30,6 +32,8 @@ impl Setting {
         match self {
             Self::Forward(Family::V4) => "ipv4/ip_forward".to_owned(),
             Self::Forward(Family::V6) => "ipv6/conf/all/forwarding".to_owned(),
+            Self::LoopbackForward(Family::V4) => "ipv4/conf/lo/forwarding".to_owned(),
+            Self::LoopbackForward(Family::V6) => "ipv6/conf/lo/forwarding".to_owned(),
             Self::AcceptRa(link) => format!("ipv6/conf/{link}/accept_ra"),
             Self::ReversePath(link) => format!("ipv4/conf/{link}/rp_filter"),
             Self::Redirects(link) => format!("ipv4/conf/{link}/send_redirects"),
@@ -57,8 +61,10 @@ pub(crate) fn of_router() -> [Setting; 9] {
 }
 
 /// Returns the host's sysctls.
-pub(crate) fn of_host(tag: &Tag) -> [Setting; 4] {
+pub(crate) fn of_host(tag: &Tag) -> [Setting; 6] {
     [
+        Setting::LoopbackForward(Family::V4),
+        Setting::LoopbackForward(Family::V6),
         Setting::Forward(Family::V4),
         Setting::Forward(Family::V6),
         Setting::Redirects(host_link(tag)),
@@ -85,18 +91,14 @@ pub(super) fn plan(tag: &Tag, desired: &Desired, observed: &Observed) -> Vec<Cha
             // Five days. Connections on the fast path need this long timeout, and without per-connection
             // timeout policies it must be the default for all.
             Setting::TcpTimeout(_) if !observed.timeout_policies => want(Side::Router, setting, "432000"),
-            Setting::TcpTimeout(_) | Setting::AcceptRa(_) | Setting::DisableV6 => {}
+            Setting::TcpTimeout(_)
+            | Setting::AcceptRa(_)
+            | Setting::DisableV6
+            | Setting::LoopbackForward(_) => {}
         }
     }
     want(Side::Host, Setting::Redirects(host_link(tag)), "0");
-    want(Side::Host, Setting::Forward(Family::V4), "1");
-    let v6 = desired
-        .tables
-        .node
-        .pools
-        .iter()
-        .any(|pool| Family::of(pool.address()) == Family::V6);
-    if v6 && observed.has_v6(Side::Host) {
+    if super::forwarding::is_needed(Family::V6, desired, observed) {
         // With forwarding on, the host would ignore router advertisements and lose its default route unless
         // `accept_ra` is 2.
         let own = host_link(tag);
@@ -110,7 +112,6 @@ pub(super) fn plan(tag: &Tag, desired: &Desired, observed: &Observed) -> Vec<Cha
                 _ => None,
             });
         listening.for_each(|setting| want(Side::Host, setting, "2"));
-        want(Side::Host, Setting::Forward(Family::V6), "1");
     }
     changes
 }

@@ -1,7 +1,6 @@
 //! Dumps other tools' chains, to find out whether they block our packets.
 //!
-//! Only two kinds of rules are recognized: those that stop all packets and those that accept all packets on a
-//! link.
+//! Three kinds of rules are recognized: jumps, those that stop all packets, and those that accept all packets on a link.
 
 use super::{RuleLocation, RuleState, read_base, read_rule, read_verdict};
 use crate::netlink::{Attributes, NetlinkError, attributes, u32_be};
@@ -36,6 +35,8 @@ pub struct ForeignRule {
     pub stops_all: bool,
     /// The link and direction for which the rule accepts all packets.
     pub accepts: Option<LinkMatch>,
+    /// The chain to which the rule jumps.
+    pub jump: Option<String>,
 }
 
 /// A match on a packet's input or output link.
@@ -88,6 +89,7 @@ impl NftSocket {
                         rule: read_rule(&list),
                         stops_all: stops_all(&list),
                         accepts: accepts(&list),
+                        jump: jump(&list),
                     };
                     rules.push((header[0], table, chain, rule));
                 }
@@ -143,6 +145,18 @@ fn read_foreign(body: &[u8], ours: &str) -> Option<ForeignChain> {
         owned: false,
         rules: Vec::new(),
     })
+}
+
+fn jump(list: &Attributes<'_>) -> Option<String> {
+    let (_, last) = attributes(list.clone().get(wire::NFTA_RULE_EXPRESSIONS)?).last()?;
+    attributes(last)
+        .text(wire::NFTA_EXPR_NAME)
+        .filter(|name| *name == "immediate")?;
+    let data = attributes(attributes(last).get(wire::NFTA_EXPR_DATA)?);
+    match read_verdict(attributes(data.get(2)?).get(wire::NFTA_DATA_VERDICT)?)? {
+        Verdict::Jump(chain) => Some(chain),
+        Verdict::Accept | Verdict::Drop | Verdict::Return | Verdict::Goto(_) => None,
+    }
 }
 
 /// Returns whether a rule drops or rejects unconditionally, apart from counting and logging.

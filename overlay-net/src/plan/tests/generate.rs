@@ -350,8 +350,7 @@ pub(super) fn base(desired: &Desired) -> Observed {
                 comment: String::new(),
                 handle: 7,
             },
-            stops_all: false,
-            accepts: None,
+            ..ForeignRule::default()
         }],
     };
     observed.foreign = vec![

@@ -3,7 +3,7 @@
 
 use crate::network::with_blue;
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{HOST_V4, HOST_V6, Host, OUTSIDE_V4, Outside, WAIT_TIMEOUT, until};
+use shoal_tests::{HOST_V4, HOST_V6, Host, Lan, OUTSIDE_V4, Outside, WAIT_TIMEOUT, until};
 use std::{io::Write, process::Stdio, time::Duration};
 
 /// Deadline for reacting to a rule change.
@@ -44,7 +44,7 @@ fn forward_drop_policy_is_opened() -> Result<()> {
     until("ingress and egress to work again", REPAIR_TIMEOUT, || {
         check_traffic(&host, &outside)
     })?;
-    // Docker's layout, in which third-party rules belong in `DOCKER-USER`.
+    // Docker's layout, with a last rule as the default verdict.
     for tool in ["iptables-nft", "ip6tables-nft"] {
         host.run(tool, "-F FORWARD")?;
         host.run(tool, "-N DOCKER-USER")?;
@@ -54,6 +54,66 @@ fn forward_drop_policy_is_opened() -> Result<()> {
     until("traffic to pass Docker's rules", REPAIR_TIMEOUT, || {
         check_traffic(&host, &outside)
     })?;
+    host.finish()
+}
+
+#[test]
+fn an_operators_rule_is_never_overtaken() -> Result<()> {
+    let (host, outside) = setup("operator")?;
+    let iptables = |args: &str| host.run("iptables-nft", args);
+    iptables("-P FORWARD DROP")?;
+    for chain in ["DOCKER-USER", "ufw-before-forward", "ufw-reject-forward"] {
+        iptables(&format!("-N {chain}"))?;
+        iptables(&format!("-A FORWARD -j {chain}"))?;
+    }
+    iptables("-A ufw-reject-forward -j DROP")?;
+    host.create_web("web", &["--network", "blue", "-p", "8080:80"])?;
+    for (flag, chain) in [
+        ("-A", "DOCKER-USER"),
+        ("-A", "ufw-before-forward"),
+        ("-I", "FORWARD"),
+        ("-A", "FORWARD"),
+    ] {
+        until("traffic to pass", WAIT_TIMEOUT, || check_traffic(&host, &outside))?;
+        iptables(&format!("{flag} {chain} -s {OUTSIDE_V4} -j DROP"))?;
+        // A check that passes shows that the node has nothing left to change.
+        until("the node to settle", WAIT_TIMEOUT, || {
+            host.shoal(&["network", "verify"])
+        })?;
+        ensure!(
+            outside.net.get(&format!("{HOST_V4}:8080")).is_err(),
+            "{}",
+            iptables("-S")?
+        );
+        iptables(&format!("-D {chain} -s {OUTSIDE_V4} -j DROP"))?;
+    }
+    host.finish()
+}
+
+#[test]
+fn the_host_routes_for_others_only_if_its_operator_enabled_that() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut host = lan.host("gateway")?;
+    host.run("ip", "route del default")?;
+    let outside = Outside::new(&host)?;
+    outside.serve(8000)?;
+    outside.run("ip", &format!("route replace default via {HOST_V4}"))?;
+    lan.net
+        .run("ip", &format!("route add {OUTSIDE_V4} via 198.51.100.11"))?;
+    let cross = || lan.net.get(&format!("{OUTSIDE_V4}:8000"));
+    host.run("sysctl", "-w net.ipv4.ip_forward=0")?;
+    host.shoal(&["cluster", "init"])?;
+    ensure!(host.run("sysctl", "-n net.ipv4.ip_forward")?.trim() == "1" && cross().is_err());
+    host.kill_daemon()?;
+    host.run("nft", "flush ruleset")?;
+    host.start_daemon()?;
+    ensure!(cross().is_err(), "the host routes after a restart");
+    host.shoal(&["cluster", "leave", "--force"])?;
+    ensure!(cross().is_err(), "the host routes after leaving");
+
+    host.run("sysctl", "-w net.ipv4.ip_forward=1 net.ipv4.conf.lo.forwarding=1")?;
+    host.shoal(&["cluster", "init"])?;
+    until("the host to route", WAIT_TIMEOUT, cross)?;
     host.finish()
 }
 
