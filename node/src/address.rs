@@ -12,6 +12,9 @@ use tokio::net::lookup_host;
 /// An arbitrary port for route and name lookups. Nothing is sent to it.
 const PORT: u16 = 9;
 
+/// A documentation address, which only the default IPv6 route leads to.
+const REMOTE_V6: Ipv6Addr = Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1);
+
 /// Returns the `host:port` that a manager advertises. The port defaults to the listener's.
 pub(crate) fn manager_address(
     advertise: Option<&str>,
@@ -47,6 +50,12 @@ pub(crate) fn ipv6_listener(configured: SocketAddr, host: Option<&str>) -> Optio
         .then(|| (Ipv6Addr::UNSPECIFIED, configured.port()).into())
 }
 
+/// Like `ipv6_listener`, for the first manager of a cluster, whose address may have to be detected.
+pub(crate) fn first_listener(configured: SocketAddr, advertise: Option<&str>) -> Option<SocketAddr> {
+    let detected = detect(&[]).map(|ip| ip.to_string());
+    ipv6_listener(configured, advertise.or(detected.as_deref()))
+}
+
 /// Returns the address at which this host can connect to its own listener.
 pub(crate) fn local_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
@@ -69,12 +78,17 @@ pub(crate) fn source_for(to: IpAddr) -> Option<IpAddr> {
 }
 
 /// Returns this host's source address for the first manager that is given by IP address, or else for the
-/// default route.
+/// default route. IPv4 takes precedence.
 pub(crate) fn detect(managers: &[String]) -> Option<IpAddr> {
     let manager = managers
         .iter()
         .find_map(|address| address.parse::<SocketAddr>().ok());
-    source_for(manager.map(|manager| manager.ip()).or_else(egress_next_hop)?)
+    source_for(
+        manager
+            .map(|manager| manager.ip())
+            .or_else(egress_next_hop)
+            .unwrap_or(REMOTE_V6.into()),
+    )
 }
 
 /// Returns the IP address at which other nodes reach this one, or an empty string if it only listens on

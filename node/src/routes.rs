@@ -50,7 +50,9 @@ fn with_addresses(mut routes: Vec<IpNet>, addresses: impl Iterator<Item = IpAddr
 /// the first route.
 pub(crate) fn egress_next_hop() -> Option<IpAddr> {
     let table = fs::read_to_string("/proc/net/route").ok()?;
-    gateway(&table).or_else(|| first_host(&table))
+    // The routes to containers lead to no other machine.
+    let is_uplink = |line: &&str| !line.starts_with("shoal") && !line.starts_with("docker");
+    gateway(&table).or_else(|| first_host(&Vec::from_iter(table.lines().filter(is_uplink)).join("\n")))
 }
 
 fn gateway(table: &str) -> Option<IpAddr> {

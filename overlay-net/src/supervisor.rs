@@ -7,9 +7,11 @@
 mod activity;
 mod batch;
 mod leaving;
+mod unreachable;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -49,7 +51,9 @@ pub(crate) struct NetSupervisor {
     /// The tables as received from the caller.
     received: Arc<Tables>,
     leaving: LeavingBackends,
-    /// `received`, with the backends that other nodes are about to stop marked as draining.
+    /// The paths that the probes have found blocked, by node address and UDP port.
+    blocked: BTreeSet<SocketAddr>,
+    /// `received`, with leaving and unreachable backends marked as draining.
     tables: Arc<Tables>,
     /// The measured path MTUs to other nodes.
     path_mtus: watch::Receiver<PathMtus>,
@@ -84,6 +88,7 @@ impl NetSupervisor {
             engine: Arc::downgrade(&engine),
             received: Arc::clone(&tables),
             leaving: LeavingBackends::default(),
+            blocked: BTreeSet::new(),
             tables,
             path_mtus,
             status_tx: engine.status_tx.clone(),
@@ -107,6 +112,7 @@ impl NetSupervisor {
         nodes: Weak<Nodes>,
     ) {
         let mut commands = Vec::new();
+        let mut status = self.status_tx.subscribe();
         loop {
             tokio::select! {
                 biased;
@@ -125,6 +131,12 @@ impl NetSupervisor {
                     }
                 }
                 () = sleep_until(self.leaving.next_deadline()) => self.reapply(&nodes).await,
+                Ok(()) = status.changed() => {
+                    let blocked = status.borrow_and_update().unreachable.keys().copied().collect();
+                    if std::mem::replace(&mut self.blocked, blocked) != self.blocked {
+                        self.reapply(&nodes).await;
+                    }
+                }
                 Ok(()) = self.path_mtus.changed() => {
                     if let Err(error) = self.apply_to_kernel().await {
                         tracing::error!(%error, "cannot apply new path MTUs");
@@ -168,7 +180,7 @@ impl NetSupervisor {
         }
     }
 
-    /// Reapplies the tables after the set of leaving backends changed.
+    /// Reapplies the tables after the set of leaving or unreachable backends changed.
     async fn reapply(&mut self, nodes: &Weak<Nodes>) {
         if let Err(error) = self.apply(Arc::clone(&self.received), nodes).await {
             tracing::warn!(%error, "cannot fully drain backends of other nodes");
@@ -181,7 +193,7 @@ impl NetSupervisor {
             let given = tables.revision;
             return Err(ApplyError::Stale { given, applied });
         }
-        self.tables = self.leaving.apply_to(&tables, Instant::now());
+        self.tables = unreachable::skip(&self.leaving.apply_to(&tables, Instant::now()), &self.blocked);
         self.received = tables;
         {
             let _busy = self.activity.begin(Component::Process);

@@ -27,7 +27,7 @@ impl Roles {
         let advertise = spec.advertise;
         let listen = spec
             .listen
-            .or(address::ipv6_listener(self.config.listen, advertise.as_deref()));
+            .or(address::first_listener(self.config.listen, advertise.as_deref()));
         let bound = bind(listen.unwrap_or(self.config.listen)).await?;
         let ranges = predecessor.as_ref().map(|old| old.ranges.as_slice());
         let routes = host_routes_outside(ranges.unwrap_or_default());

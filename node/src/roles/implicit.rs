@@ -116,7 +116,7 @@ impl Roles {
         member: &RunningRoles,
         spec: InitSpec,
     ) -> Result<CreatedCluster, RolesError> {
-        let listen = spec.listen.or(address::ipv6_listener(
+        let listen = spec.listen.or(address::first_listener(
             self.config.listen,
             spec.advertise.as_deref(),
         ));

@@ -90,7 +90,7 @@ impl Roles {
         let advertise = spec.advertise.as_deref();
         let listen = spec
             .listen
-            .or(address::ipv6_listener(self.config.listen, advertise));
+            .or(address::first_listener(self.config.listen, advertise));
         let bound = bind(listen.unwrap_or(self.config.listen)).await?;
         let backup = self.open_backup(source, spec.password).await?;
         crash::reached("restore.1-unpacked");

@@ -2,6 +2,9 @@
 //!
 //! The engine recomputes it after each read or change.
 
+mod paths;
+
+use self::paths::Topology;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::SystemTime;
@@ -55,6 +58,8 @@ pub struct NetStatus {
     /// The path MTU, as `[measured, expected]`, of each node for which it is lower than expected. Paths
     /// through the WireGuard mesh are keyed by the node's mesh address.
     pub path_mtus: BTreeMap<IpAddr, [u32; 2]>,
+    /// The facts that decide what these findings mean.
+    pub topology: Topology,
 }
 
 /// The status of a node's WireGuard device.
@@ -104,9 +109,6 @@ pub(crate) const MAX_REASON_LEN: usize = 700;
 
 /// Maximum number of overlapping routes listed for one network.
 const MAX_LISTED_ROUTES: usize = 3;
-/// Maximum number of paths that are reported for each kind of problem.
-const MAX_LISTED_PATHS: usize = 32;
-
 impl Problem {
     /// Creates a problem. Both texts are sanitized, because they may include names chosen by other tools, of
     /// any content and length.
@@ -186,7 +188,7 @@ impl NetStatus {
             path_mtus: self.path_mtus.clone(),
             ..kernel.clone()
         };
-        new.problems.extend(self.external_problems());
+        new.problems.extend(new.external_problems());
         self.replace_with(new)
     }
 
@@ -249,21 +251,8 @@ impl NetStatus {
     /// nodes.
     fn external_problems(&self) -> Vec<Problem> {
         let dns_failures = dns_problem(&self.dns_failures);
-        let unreachable = self
-            .unreachable
-            .iter()
-            .map(|(node, silence)| unreachable_problem(*node, *silence));
         let process_problems = self.names.problem().into_iter().chain(dns_failures);
-        let path_mtus = path_mtu_problems(&self.path_mtus);
-        let degraded = self.degraded.iter();
-        // The tunnel and the mesh usually share a path, so report each node once.
-        let degraded: BTreeSet<_> = degraded.map(|(node, defect)| (node.ip(), *defect)).collect();
-        let degraded = degraded.into_iter().map(degraded_problem);
-        process_problems
-            .chain(unreachable.take(MAX_LISTED_PATHS))
-            .chain(path_mtus.take(MAX_LISTED_PATHS))
-            .chain(degraded.take(MAX_LISTED_PATHS))
-            .collect()
+        process_problems.chain(self.path_problems()).collect()
     }
 
     fn replace_with(&mut self, mut new: Self) -> bool {
@@ -309,62 +298,6 @@ fn dns_problem(dns_failures: &BTreeMap<EndpointId, String>) -> Option<Problem> {
         &format!("the container {id} has no DNS{others}: {reason}"),
         "retrying every second; check the log of shoal-net",
     ))
-}
-
-/// Returns one problem for each node with a reduced path MTU. Measurements through the mesh are skipped,
-/// because they differ only by the encapsulation overhead.
-fn path_mtu_problems(path_mtus: &BTreeMap<IpAddr, [u32; 2]>) -> impl Iterator<Item = Problem> {
-    let plain = path_mtus.iter().filter(|(node, _)| !is_mesh_address(**node));
-    plain.map(|(node, lengths)| path_mtu_problem(*node, *lengths))
-}
-
-fn unreachable_problem(node: SocketAddr, silence: Unreachable) -> Problem {
-    let (node, port) = (node.ip(), node.port());
-    let description = match silence {
-        Unreachable::OneWay => format!(
-            "packets from the node {node} arrive here, but packets to it are lost: a firewall there or \
-             on the path drops UDP port {port}"
-        ),
-        Unreachable::BothWays => format!(
-            "no packets get through to or from the node {node}: unless it has just failed, a firewall \
-             on either host or on the path drops UDP port {port}"
-        ),
-    };
-    let remedy = format!("allow UDP port {port} from the cluster's nodes in the firewalls of both hosts");
-    Problem::new(&description, &remedy)
-}
-
-fn degraded_problem((node, defect): (IpAddr, Defect)) -> Problem {
-    let (description, remedy) = match defect {
-        Defect::Lossy => (
-            format!("packet loss on the path to the node {node} slows connections down"),
-            "check the links and switches between the two hosts, and whether either host is short of \
-             CPU",
-        ),
-        Defect::Slow => (
-            format!("the round-trip time to the node {node} exceeds 100 ms"),
-            "use node label constraints to keep services that communicate heavily on nearby nodes",
-        ),
-    };
-    Problem::new(&description, remedy)
-}
-
-fn path_mtu_problem(node: IpAddr, [max, mtu]: [u32; 2]) -> Problem {
-    let excess = mtu.saturating_sub(max);
-    let remedy = if max < plan::tunnel::MIN_MTU {
-        "raise the MTU of both hosts' links and of the path between them: IPv6 in unencrypted networks \
-         needs 1280 bytes"
-            .to_owned()
-    } else {
-        format!("lower the MTU of both hosts' links by {excess}, or raise the MTU of the path between them")
-    };
-    Problem::new(
-        &format!(
-            "the path MTU for containers to the node {node} is {max} bytes, but this host's link \
-             allows {mtu}; packets are limited to the path MTU for now"
-        ),
-        &remedy,
-    )
 }
 
 fn legacy_problem(family: Family, link: &str) -> Problem {
@@ -434,6 +367,7 @@ impl Engine {
         self.status.lost = lost.collect();
         self.status.problems = self.problems();
         self.status.routes = self.routes();
+        self.status.topology = Topology::of(&self.desired.tables.others, &self.observed);
         if self.status.mesh.is_none() {
             self.status.mesh = self.kernel.device.as_ref().map(super::mesh::initial_status);
         }
@@ -451,7 +385,6 @@ impl Engine {
                 .map(|family| legacy_problem(*family, &link)),
         );
         problems.extend(self.overlap_problems());
-        problems.extend(self.advertised_address_problem());
         problems.extend(self.persistent_failure());
         problems.extend(self.mesh_problems());
         let pools = &self.desired.tables.node.pools;
@@ -490,22 +423,6 @@ impl Engine {
             &format!("cannot configure the container network on this node: {reason}"),
             &remedy,
         ))
-    }
-
-    /// Returns a problem if the advertised address is not assigned to this host.
-    fn advertised_address_problem(&self) -> Option<Problem> {
-        let tunnel = self.desired.tables.others.tunnel()?;
-        let mut own = self.observed.host.addresses.iter();
-        let address = tunnel.address;
-        (!own.any(|own| own.address == address)).then(|| {
-            Problem::new(
-                &format!(
-                    "the advertised address {address} is not an address of this host: containers here \
-                     cannot reach containers on other nodes"
-                ),
-                "advertise an address of one of this host's links (`advertise` in shoald's settings)",
-            )
-        })
     }
 
     /// Returns one problem for each pair of host link and network with overlapping routes.

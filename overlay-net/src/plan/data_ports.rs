@@ -12,6 +12,7 @@ use super::ruleset::Ruleset;
 use crate::address::Prefix;
 use crate::desired::{Desired, Protocol, Tunnel};
 use crate::nft::{Compare, Data, Expression, Family, Key, Meta, Register, SetDefinition, SetValue, Verdict};
+use crate::observed::Observed;
 
 /// The set of the other nodes' advertised addresses.
 pub(super) const NODES: &str = "nodes";
@@ -33,7 +34,13 @@ pub(super) struct DataPortRules {
 
 impl DataPortRules {
     /// Returns the rules, and adds the set that they refer to. `link` is the host's link to the router.
-    pub(super) fn new(rules: &mut Ruleset, link: &str, family: Family, desired: &Desired) -> Self {
+    pub(super) fn new(
+        rules: &mut Ruleset,
+        link: &str,
+        family: Family,
+        desired: &Desired,
+        observed: &Observed,
+    ) -> Self {
         let mut this = Self::default();
         let others = &desired.tables.others;
         let Some(tunnel) = others.tunnel() else {
@@ -44,7 +51,7 @@ impl DataPortRules {
             let elements = nodes.map(|node| (Key::plain((*node).into()), Data::None));
             let set = SetDefinition::new(address_type(family), family.length(), SetValue::None);
             rules.set(NODES, set, elements.collect());
-            this.guard_tunnel(tunnel, family);
+            this.guard_tunnel(tunnel, family, super::tunnel::is_translated(tunnel, observed));
             let ports = std::iter::once(tunnel.port).chain(others.mesh.map(|mesh| mesh.port));
             for port in ports {
                 this.forward
@@ -58,13 +65,17 @@ impl DataPortRules {
         this
     }
 
-    fn guard_tunnel(&mut self, tunnel: &Tunnel, family: Family) {
+    fn guard_tunnel(&mut self, tunnel: &Tunnel, family: Family, is_translated: bool) {
         let own = Prefix::host(tunnel.address);
         let unknown_source = vec![
             Expression::source(family, Register(0)),
             Expression::no_member(NODES, Register(0)),
         ];
-        for unexpected in [unknown_source, not_to(own)] {
+        // NAT replaces the destination with an address that this node cannot know.
+        for unexpected in [unknown_source]
+            .into_iter()
+            .chain((!is_translated).then(|| not_to(own)))
+        {
             self.input.push(dropped([udp_to(tunnel.port), unexpected]));
         }
         // Match only packets sent from a local socket. This spares the kernel's own VXLAN datagrams, which

@@ -83,7 +83,7 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
         base(ChainType::Nat, Hook::Output, BEFORE_OTHERS_NAT),
         own,
     );
-    let mut guards = DataPortRules::new(&mut rules, &link, family, desired);
+    let mut guards = DataPortRules::new(&mut rules, &link, family, desired, observed);
     // Masquerade egress, and also connections from containers to this host's published ports.
     guards
         .masquerade

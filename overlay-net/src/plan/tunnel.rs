@@ -142,7 +142,7 @@ impl Layer<'_> {
         let Some(tunnel) = self.others.tunnel() else {
             return;
         };
-        let alias = alias(tag, tunnel);
+        let alias = alias(tag, tunnel, self.source(tunnel, observed));
         let router = &observed.router;
         let current = router.link_by_alias(&alias).filter(|link| link.name == self.name);
         if !scope.has_all_nodes() {
@@ -195,7 +195,7 @@ impl Layer<'_> {
             let mut requests = Vec::new();
             match self.others.tunnel() {
                 None => requests.push(Request::RemoveLink(link.index)),
-                Some(tunnel) if link.alias == alias(tag, tunnel) => {
+                Some(tunnel) if link.alias == alias(tag, tunnel, self.source(tunnel, observed)) => {
                     wanted.remove_stale(&current, &mut requests);
                 }
                 // The link is being replaced, which removes all its entries.
@@ -250,7 +250,7 @@ impl Layer<'_> {
             name: self.name.to_owned(),
             mac: mac(tunnel.address),
             mtu,
-            address: tunnel.address,
+            address: self.source(tunnel, observed),
             port: tunnel.port,
             id: tunnel.id,
         };
@@ -264,6 +264,14 @@ impl Layer<'_> {
             }],
         });
         index
+    }
+
+    /// Returns the source address of the link's datagrams. Behind NAT, the kernel chooses it by the route.
+    fn source(&self, tunnel: &Tunnel, observed: &Observed) -> IpAddr {
+        match self.side == Side::Host && tunnel.address.is_ipv4() && is_translated(tunnel, observed) {
+            true => Ipv4Addr::UNSPECIFIED.into(),
+            false => tunnel.address,
+        }
     }
 
     /// Returns the MTU of the link.
@@ -293,12 +301,22 @@ pub(super) fn push(changes: &mut Vec<Change>, requests: Vec<Request<Location>>) 
 
 /// Returns the link's alias. It includes the settings that cannot be changed on an existing link, so that a
 /// link with other settings is not found and gets replaced.
-fn alias(tag: &Tag, tunnel: &Tunnel) -> String {
+fn alias(tag: &Tag, tunnel: &Tunnel, source: IpAddr) -> String {
     let Tunnel { address, port, id } = tunnel;
+    let nat = if source == *address { "" } else { " through NAT" };
     format!(
-        "{} to other nodes, id {id}, from {address} port {port}",
+        "{} to other nodes, id {id}, from {address} port {port}{nat}",
         host_link(tag)
     )
+}
+
+/// Returns whether no link of the host has the advertised address, as when a cloud maps it to a private one.
+pub(crate) fn is_translated(tunnel: &Tunnel, observed: &Observed) -> bool {
+    observed
+        .host
+        .addresses
+        .iter()
+        .all(|own| own.address != tunnel.address)
 }
 
 /// Returns the largest packet that a network's members can send to every other node, or `None` without other

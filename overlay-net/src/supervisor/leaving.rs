@@ -56,15 +56,7 @@ fn drain(tables: &mut Tables, address: IpAddr) {
         if group.backends.contains(&address)
             && let Some(other) = another(&group.backends, address, |backend| *backend)
         {
-            let drained = Arc::make_mut(&mut tables.groups[id]);
-            drained.backends.remove(&address);
-            drained.draining.insert(address);
-            // Remove the address from the service's names, which all backends share. The task keeps its own.
-            for name in group.records.names_of(address) {
-                if group.records.contains(&(Some(other), name.clone())) {
-                    drained.records.set((Some(address), name.clone()), false);
-                }
-            }
+            drain_from(Arc::make_mut(&mut tables.groups[id]), address, other);
         }
     }
     for port in tables.ports.values_mut() {
@@ -75,6 +67,19 @@ fn drain(tables: &mut Tables, address: IpAddr) {
                 port.backends.remove(&backend);
                 port.draining.insert(backend);
             }
+        }
+    }
+}
+
+/// Marks one of a group's backends as draining. `other` is one that stays.
+pub(super) fn drain_from(group: &mut crate::desired::Group, address: IpAddr, other: IpAddr) {
+    group.backends.remove(&address);
+    group.draining.insert(address);
+    // Remove the address from the service's names, which all backends share. The task keeps its own.
+    let records = group.records.clone();
+    for name in records.names_of(address) {
+        if records.contains(&(Some(other), name.clone())) {
+            group.records.set((Some(address), name.clone()), false);
         }
     }
 }
