@@ -32,6 +32,7 @@ pub mod log_attributes;
 mod log_pattern;
 pub mod model;
 pub mod needs;
+mod node_health;
 pub mod node_identity;
 pub mod node_scope;
 mod orchestrator;

@@ -9,6 +9,7 @@ pub mod backup;
 pub mod bytes;
 pub mod certificate;
 pub mod cluster;
+pub mod condition;
 pub mod container;
 pub mod container_id;
 pub mod data;
@@ -46,6 +47,7 @@ pub use backup::{
 pub use bytes::Bytes;
 pub use certificate::{AcmeAccount, AcmeOrder, HostCertificate, IssuedCertificate};
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, Hold, IMPLICIT_LABEL, JoinTokens};
+pub use condition::NodeCondition;
 pub use container::{
     AWAITS_CLIENT, BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest,
     Hook, IpcMode, Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,
@@ -100,8 +102,8 @@ pub use standalone::{
 pub use task::HEALTHY;
 pub(crate) use task::SCALED_TO_ZERO;
 pub use task::{
-    CONTAINER_LOST, DesiredState, KILLED_BY_USER, NODE_DOWN, OUT_OF_MEMORY, RestartHistory, Slot, Task,
-    TaskState, TaskStatus, UNHEALTHY,
+    CONTAINER_LOST, DesiredState, KILLED_BY_USER, NODE_DISK_BROKEN, NODE_DOWN, OUT_OF_MEMORY, RestartHistory,
+    Slot, Task, TaskState, TaskStatus, UNHEALTHY,
 };
 pub use time::{Timestamp, WallTime};
 pub use underlay::{

@@ -23,6 +23,7 @@ use crate::{
     job_runs,
     liveness::{GRACE_PERIODS, Liveness, heartbeat_period},
     model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
+    node_health::NodeHealth,
     orchestrator::{census::Census, drain, job, replicated, slot, slot::SlotState, standalone},
     reaper, rebalancer,
     scheduler::Scheduler,
@@ -69,6 +70,7 @@ pub struct Planner {
     dirty: DirtySet,
     scheduler: Scheduler,
     liveness: Liveness,
+    health: NodeHealth,
     moved_managers: MovedManagers,
     applied_tables: AppliedTables,
     sessions: SessionInputs,
@@ -104,6 +106,9 @@ impl Planner {
         self.applied_tables.begin_round(view, now);
         self.scheduler.restart(view);
         self.dirty.restart(view);
+        for node in view.nodes() {
+            self.health.node_changed(view, &node.id);
+        }
         for task in view.tasks() {
             self.scheduler.task_changed(task);
         }
@@ -122,6 +127,7 @@ impl Planner {
             self.dirty.observe(view, event, &mut self.scheduler);
             self.moved_managers.observe(view, event);
         }
+        self.health.wake(view);
         if self.is_on_hold != view.is_on_hold() {
             self.replan(view, view.now());
         }
@@ -158,6 +164,7 @@ impl Planner {
             self.dirty.next_timer(),
             self.liveness.next_deadline(),
             self.scheduler.next_deadline(),
+            self.health.next_deadline(),
         ]
         .into_iter()
         .flatten()
@@ -189,7 +196,13 @@ impl Planner {
             let progress = self.table_progress(draft.view(), ctx.now);
             draft.set_table_progress(progress);
         }
-        self.dirty.nodes.extend(nodes.into_iter().chain(changed));
+        for node in nodes.into_iter().chain(changed) {
+            self.health.node_changed(draft.view(), &node);
+            self.dirty.nodes.insert(node);
+        }
+        self.dirty
+            .nodes
+            .extend(self.health.reconcile(&mut draft, self.period));
         self.mark_touched(&mut draft, ChangeSource::Other);
         self.dirty.fire(ctx.now);
         self.scheduler.fire(ctx.now);
@@ -390,6 +403,8 @@ impl Planner {
 
     fn remove_service(&mut self, draft: &mut Draft<'_>, service: &Service) {
         draft.delete_service(service);
+        self.health.wake(draft.view());
+        self.dirty.nodes.extend(self.health.reconcile(draft, self.period));
         self.dirty.service_gone(draft.view(), service);
         self.scheduler.service_changed();
     }

@@ -8,8 +8,8 @@ use crate::{
     containers,
     draft::Draft,
     model::{
-        DesiredState, Mode, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, RevisionKey,
-        Service, ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
+        DesiredState, Mode, NODE_DISK_BROKEN, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END,
+        RestartCondition, RevisionKey, Service, ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
     },
     orchestrator::tasks::{TaskNode, is_live, slot_tasks, stop, task_node},
     store::{ObjectKey, StoreView},
@@ -177,7 +177,18 @@ fn orphan_if_lost(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
         return None;
     }
     let due = match task_node(draft.view(), task) {
-        TaskNode::Up(_) => return None,
+        TaskNode::Up(node) => {
+            if crate::node_health::is_abandoned(draft.view(), node, task) {
+                let wait = Some(waiting::wait(
+                    task,
+                    WaitCode::Stopping,
+                    NODE_DISK_BROKEN,
+                    draft.now,
+                ));
+                draft.put_task(Task { wait, ..task.clone() });
+            }
+            return None;
+        }
         TaskNode::Down(node) => node.status.at.after(ORPHAN_AFTER),
         TaskNode::Gone => draft.now,
     };

@@ -78,6 +78,7 @@ pub fn first_entry(view: &StoreView, mut cluster: Cluster, manager: Node, hold: 
             message: "it has not rejoined since the cluster was restored".to_owned(),
             since: hold.restored_at,
             at: view.now(),
+            avoided: false,
         };
         if is_rehearsal {
             disconnect(&mut node);

@@ -287,6 +287,7 @@ pub(crate) fn first_node(
             message: "its session has not opened yet".to_owned(),
             since: wall_now(),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: Some(ManagerStatus {
             raft_id: member.raft_id,

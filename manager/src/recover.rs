@@ -299,6 +299,7 @@ mod tests {
                 message: String::new(),
                 since: WallTime(0),
                 at: Timestamp::ZERO,
+                avoided: false,
             },
             manager: Some(ManagerStatus {
                 raft_id: number,

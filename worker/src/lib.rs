@@ -12,6 +12,7 @@ mod convert;
 pub mod crash;
 pub mod dial;
 pub mod disk;
+mod disk_health;
 pub mod docker_socket;
 pub mod events;
 pub mod health;

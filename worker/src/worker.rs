@@ -116,7 +116,7 @@ pub struct Worker {
     leaving: watch::Sender<LeaveState>,
     session: JoinHandle<()>,
     supervisor: JoinHandle<()>,
-    _background: [AbortOnDropHandle<()>; 3],
+    _background: [AbortOnDropHandle<()>; 4],
 }
 
 /// Updates the host name and address that a running worker reports.
@@ -183,6 +183,7 @@ impl Worker {
         let (proxy_metrics, proxying) = proxy::spawn(&config, &network, &dial, &contacted, &member);
         let (usage, sampling) =
             crate::usage::spawn(&runtime, &board, &proxy_metrics, network.routed_services());
+        let probing = crate::disk_health::monitor(config.facts.state_dir.clone(), description.clone());
         let view = WorkerView {
             board: Arc::clone(&board),
             clients,
@@ -219,7 +220,12 @@ impl Worker {
             leaving,
             session: session::thread::spawn(keep_open(session_context, link)),
             supervisor: tokio::spawn(supervisor.run(inbox)),
-            _background: [describing, proxying, sampling],
+            _background: [
+                describing,
+                proxying,
+                sampling,
+                AbortOnDropHandle::new(session::thread::spawn(probing)),
+            ],
         })
     }
 
@@ -427,6 +433,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         volumes: on_disk.volumes,
         data: on_disk.data,
         released_data: on_disk.released,
+        conditions: [].into(),
         encryption: None,
         paths: BTreeMap::new(),
         host_paths: BTreeMap::new(),

@@ -3,8 +3,8 @@
 use super::codecs::{EmptyIsNone, OrDefault};
 use crate::v1;
 use shoal_core::model::{
-    Availability, DataRecord, HostPath, ManagerStatus, Node, NodeDescription, NodeEncryption, NodeProblem,
-    NodeSpec, NodeState, NodeStatus, PathFault, Platform, Resources, Role,
+    Availability, DataRecord, HostPath, ManagerStatus, Node, NodeCondition, NodeDescription, NodeEncryption,
+    NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Resources, Role,
 };
 use std::net::IpAddr;
 
@@ -12,6 +12,14 @@ same_variants!(Role, v1::Role, Worker, Manager);
 same_variants!(Availability, v1::Availability, Active, Pause, Drain);
 same_variants!(NodeState, v1::NodeState, Unknown, Ready, Down);
 same_variants!(HostPath, v1::HostPath, Missing, Present, Held, Project);
+same_variants!(
+    NodeCondition,
+    v1::NodeCondition,
+    DiskFailed,
+    DiskFrozen,
+    DiskFull,
+    DataPathDead
+);
 same_variants!(PathFault, v1::PathFault, Blocked, Lossy, Slow);
 
 wire_struct!(Node <=> v1::Node {
@@ -48,6 +56,7 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
     volume_drivers,
     data,
     released_data,
+    conditions,
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,
@@ -88,6 +97,7 @@ wire_struct!(NodeStatus <=> v1::NodeStatus {
     message,
     since,
     at,
+    avoided,
 });
 
 wire_struct!(infallible ManagerStatus <=> v1::ManagerStatus {

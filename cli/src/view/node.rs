@@ -52,6 +52,7 @@ const COLUMNS: &[Column] = &[
     Column::new("EngineVersion", "ENGINE VERSION"),
     // Peers to which container traffic is blocked, lossy or slow.
     Column::new("Network", "NETWORK"),
+    Column::new("Conditions", "CONDITIONS"),
     Column::hidden("Self", "SELF"),
     Column::hidden("Tasks", "TASKS"),
     Column::hidden("Labels", "LABELS"),
@@ -78,6 +79,7 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
             manager_status(summary).into(),
             version.into(),
             format_path_faults(node, &peers).into(),
+            node.health().into(),
             summary.is_self.into(),
             summary.running_tasks.into(),
             format_labels(&node.spec.labels).into(),

@@ -4,8 +4,8 @@
 //! Heartbeats are not replicated; only the resulting `NodeState` is.
 
 use super::{
-    DataId, DataRecord, GenericResources, Labels, Meta, NodeId, PublicKey, PublishedPort, Resources,
-    Timestamp, WallTime,
+    DataId, DataRecord, GenericResources, Labels, Meta, NodeCondition, NodeId, PublicKey, PublishedPort,
+    Resources, Timestamp, WallTime,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,25 @@ impl Node {
     /// Returns whether the node accepts new tasks.
     pub fn is_active(&self) -> bool {
         (self.status.state, self.spec.availability) == (NodeState::Ready, Availability::Active)
+            && !self.status.avoided
+    }
+
+    /// Returns the conditions that the node reports. Those of a node that is not ready are outdated.
+    pub fn conditions(&self) -> impl Iterator<Item = NodeCondition> {
+        let current = self
+            .description
+            .iter()
+            .filter(|_| self.status.state == NodeState::Ready);
+        current.flat_map(|it| it.conditions.iter().copied())
+    }
+
+    /// Returns the names of the node's conditions, `recovering` if it is avoided without one, or an empty string.
+    pub fn health(&self) -> String {
+        let names = Vec::from_iter(self.conditions().map(NodeCondition::name));
+        match names.is_empty() && self.status.avoided {
+            true => "recovering".to_owned(),
+            false => names.join(", "),
+        }
     }
 }
 
@@ -128,6 +147,8 @@ pub struct NodeDescription {
     /// The identities that the node has given up on request. The leader acts on them and does not store them.
     #[serde(default)]
     pub released_data: BTreeSet<DataId>,
+    #[serde(default)]
+    pub conditions: BTreeSet<NodeCondition>,
 }
 
 /// A fault on the data path from one node to another.
@@ -215,6 +236,9 @@ pub struct NodeStatus {
     pub since: WallTime,
     /// `since` in cluster time.
     pub at: Timestamp,
+    /// Whether a lasting condition keeps tasks away from the node. See `node_health`.
+    #[serde(default)]
+    pub avoided: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

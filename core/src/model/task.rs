@@ -30,6 +30,9 @@ pub const KILLED_BY_USER: &str = "ended by a user's signal";
 /// Wait detail of a task that cannot be stopped because its node is down.
 pub const NODE_DOWN: &str = "its node is down";
 
+/// Wait detail of a task whose node cannot confirm the stop because of its disk.
+pub const NODE_DISK_BROKEN: &str = "its node cannot write to its disk";
+
 /// Ends the wait detail of a task that shares the namespaces of a service without replicas.
 pub(crate) const SCALED_TO_ZERO: &str = "; that service is scaled to zero";
 

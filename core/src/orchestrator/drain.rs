@@ -1,4 +1,4 @@
-//! Moves the running replicas of a service off nodes that are drained or no longer meet its constraints.
+//! Moves the running replicas of a service off nodes that are drained, unhealthy or no longer meet its constraints.
 //!
 //! The service's update order and parallelism apply. Every replica that is starting counts against the parallelism,
 //! whatever caused its start. A replacement that has stalled no longer counts, so a drain always ends.
@@ -99,7 +99,10 @@ fn start_move(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
             && task.revision == canary::stable_revision(service, slot).unwrap_or(service.revision)
             && restart::ended_by_itself(task)
     });
-    if updater::order(service, &service.spec.update) == UpdateOrder::StartFirst && !was_tried {
+    // A task on an unhealthy node may still serve, so it runs at least until its replacement has a node.
+    let overlaps = eviction == Eviction::NodeUnhealthy
+        || updater::order(service, &service.spec.update) == UpdateOrder::StartFirst;
+    if overlaps && !was_tried {
         let inherited = slot::inherited_on_move(draft.view(), service, current);
         create(draft, service, slot, inherited);
     } else {

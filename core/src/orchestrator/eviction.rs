@@ -10,6 +10,7 @@ use crate::{
     allocator::reserved,
     constraint, host_paths,
     model::{Availability, NODE_DOWN, Slot, Task},
+    node_health,
     store::{StoreView, held_by_task},
     volumes::holds,
 };
@@ -20,6 +21,7 @@ pub(crate) enum Eviction {
     NodeDown,
     Drain,
     Constraints,
+    NodeUnhealthy,
     SharedContainerEnded,
     AddressClaimed,
     PathMissing,
@@ -27,10 +29,9 @@ pub(crate) enum Eviction {
 }
 
 impl Eviction {
-    /// Returns whether a user's change to the node caused the eviction, so that the task can keep running for
-    /// a while.
+    /// Returns whether the task can keep running for a while.
     pub(crate) fn is_planned(self) -> bool {
-        matches!(self, Self::Drain | Self::Constraints)
+        matches!(self, Self::Drain | Self::Constraints | Self::NodeUnhealthy)
     }
 
     pub(crate) fn message(self) -> &'static str {
@@ -39,6 +40,7 @@ impl Eviction {
             Self::NodeDown => NODE_DOWN,
             Self::Drain => "its node is being drained",
             Self::Constraints => "its node no longer meets the placement constraints",
+            Self::NodeUnhealthy => "its node is unhealthy",
             Self::SharedContainerEnded => {
                 "the container whose namespaces it shares has stopped or is stopping"
             }
@@ -86,5 +88,7 @@ pub(crate) fn eviction_reason(view: &StoreView, task: &Task) -> Option<Eviction>
     let met = constraint::parse_all(&revision.task.placement.constraints)
         .iter()
         .all(|constraint| constraint.matches(node));
-    (!met).then_some(Eviction::Constraints)
+    (!met)
+        .then_some(Eviction::Constraints)
+        .or_else(|| node_health::evicts(view, node, task).then_some(Eviction::NodeUnhealthy))
 }

@@ -171,7 +171,7 @@ fn keeps_running(
     if old.status.state != TaskState::Running || new.status.state == TaskState::Running {
         return false;
     }
-    if eviction_reason(draft.view(), old).is_some() {
+    if eviction_reason(draft.view(), old).is_some_and(|it| it != Eviction::NodeUnhealthy) {
         let until = drain::planned_eviction(draft.view(), service, old)
             .and_then(|_| drain::awaited_until(new, draft.now));
         waits.wake_at(until);
@@ -398,8 +398,10 @@ fn promote(
 /// means `on-failure` for jobs, so completed tasks are not restarted.
 fn policy(view: &StoreView, task: &Task) -> RestartPolicy {
     let revision = view.revision(&task.revision_key());
-    let mut policy = revision.map_or_else(RestartPolicy::default, |revision| revision.task.restart);
     let service = view.service(&task.service);
+    // A client's view has no revisions.
+    let spec = revision.map(|it| &it.task).or(service.map(|it| &it.spec.task));
+    let mut policy = spec.map_or_else(RestartPolicy::default, |spec| spec.restart);
     if let Some(service) = service.filter(|service| service.spec.own.is_some()) {
         // A standalone container's policy can be changed while it runs.
         return service.spec.task.restart;

@@ -13,6 +13,7 @@ use crate::{
         DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service, Slot,
         StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
     },
+    node_health,
     store::StoreView,
     waiting,
 };
@@ -42,7 +43,7 @@ pub(crate) fn task_node<'a>(view: &'a StoreView, task: &Task) -> TaskNode<'a> {
     }
 }
 
-/// Returns whether the node exists and takes no new tasks: it is paused, drained or not ready.
+/// Returns whether the node exists and takes no new tasks: it is paused, drained, avoided or not ready.
 pub(crate) fn is_unschedulable(view: &StoreView, node: &NodeId) -> bool {
     view.node(node).is_some_and(|node| !node.is_active())
 }
@@ -64,7 +65,7 @@ pub(crate) fn is_unplaceable(task: &Task) -> bool {
 pub(crate) fn is_stopped(view: &StoreView, task: &Task) -> bool {
     task.status.state.is_terminal()
         || task.is_unassigned()
-        || !matches!(task_node(view, task), TaskNode::Up(_))
+        || !matches!(task_node(view, task), TaskNode::Up(node) if !node_health::is_abandoned(view, node, task))
 }
 
 /// Returns the tasks of a slot, oldest first.

@@ -322,6 +322,11 @@ fn apply_transition(draft: &mut Draft<'_>, id: &NodeId, transition: NodeTransiti
 fn described_node(view: &StoreView, node: &Node, mut reported: NodeDescription, now: Timestamp) -> Node {
     identity::merge(node.description.as_ref(), &mut reported);
     upgrade::stamp(view, node.description.as_ref(), &mut reported, now);
+    let conditions = reported
+        .conditions
+        .iter()
+        .map(|it| it.problem(&reported.hostname));
+    reported.problems.splice(0..0, conditions);
     Node {
         description: Some(reported),
         ..node.clone()

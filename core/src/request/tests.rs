@@ -265,6 +265,7 @@ fn bootstrap_request() -> Request {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

@@ -8,8 +8,8 @@ use super::{Requirements, filter, generic, requirements::host_ports};
 use crate::{
     allocator::host_ips_overlap,
     model::{
-        Availability, Bytes, CpuNanos, GenericResources, Node, NodeId, NodeState, Protocol, PublishedPort,
-        Resources, RevisionKey, ServiceId, TaskId, TaskState, Timestamp,
+        Bytes, CpuNanos, GenericResources, Node, NodeId, Protocol, PublishedPort, Resources, RevisionKey,
+        ServiceId, TaskId, TaskState, Timestamp,
     },
     orchestrator::tasks::is_live,
     restart,
@@ -55,10 +55,7 @@ pub(crate) struct NodeInfo {
 impl NodeInfo {
     /// Returns whether the node is ready and active.
     pub(crate) fn is_schedulable(&self) -> bool {
-        matches!(
-            (self.node.status.state, self.node.spec.availability),
-            (NodeState::Ready, Availability::Active)
-        )
+        self.node.is_active()
     }
 
     pub(crate) fn tasks_of(&self, service: &ServiceId) -> u32 {

@@ -263,6 +263,9 @@ fn describe_wait(
             );
         }
         (Filter::Ready, NodeState::Ready, Availability::Drain) => "which is drained".to_owned(),
+        (Filter::Ready, NodeState::Ready, Availability::Active) => {
+            format!("which is unhealthy ({})", node.health())
+        }
         (Filter::Ready, NodeState::Ready, _) => "which is paused".to_owned(),
         (other, _, _) => format!(
             "which is not eligible: {}",

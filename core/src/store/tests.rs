@@ -154,6 +154,7 @@ fn node(n: usize, flavour: usize) -> Node {
             message: flavour.to_string(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

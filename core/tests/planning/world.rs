@@ -679,6 +679,7 @@ pub(crate) fn node(ids: &mut IdGen, hostname: &str) -> (Node, NodeDescription) {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

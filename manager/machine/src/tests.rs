@@ -186,6 +186,7 @@ fn node(ids: &mut IdGen) -> Node {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

@@ -446,6 +446,7 @@ pub(super) fn node(id: NodeId, role: Role) -> Node {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

@@ -45,6 +45,7 @@ faults! {
     ReleaseChanged,
     WorkerRestarted,
     WorkerCut,
+    WorkerUnhealthy,
     WorkerRebooted,
     SessionBroken,
     StaleProposal,

@@ -168,10 +168,20 @@ impl Worker {
         let mut description = Box::new(self.description.clone());
         self.disk.describe(&mut description);
         if self.is_outdated() {
-            (description.data, description.released_data) = Default::default();
+            (
+                description.data,
+                description.released_data,
+                description.conditions,
+            ) = Default::default();
         }
         self.disk.has_changed = false;
         description
+    }
+
+    /// Reports this condition from now on, or none.
+    pub(super) fn set_condition(&mut self, condition: Option<shoal_core::model::NodeCondition>) {
+        self.description.conditions = condition.into_iter().collect();
+        self.disk.has_changed = true;
     }
 
     /// Stops the machine. Its containers are lost.

@@ -122,6 +122,7 @@ async fn add_worker(manager: &TestManager, id: &NodeId) {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

@@ -61,6 +61,7 @@ fn bootstrap() -> Request {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

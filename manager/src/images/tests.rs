@@ -26,6 +26,7 @@ fn node(number: u64, state: NodeState) -> Node {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

@@ -27,6 +27,7 @@ fn state(nodes: &[(u64, Role, bool)]) -> StoreView {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: announced.then(|| ManagerStatus {
             raft_id: *number,

@@ -258,6 +258,7 @@ fn new_node(id: NodeId, role: Role, availability: Availability, key_digest: [u8;
             message: "has joined; its session has not opened yet".to_owned(),
             since: wall_now(),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: Some(key_digest),

@@ -486,6 +486,7 @@ fn manager(ids: &mut IdGen, raft_id: u64, entry_version: u32) -> Node {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: Some(ManagerStatus {
             raft_id,

@@ -7,7 +7,7 @@ use super::translation::protocol;
 use crate::assignment::AssignedTask;
 use shoal_agent_runtime::{HostProblem, Runtime};
 use shoal_core::devices::is_device_name;
-use shoal_core::model::{NodeDescription, NodeEncryption, NodeProblem, PathFault, PublicKey};
+use shoal_core::model::{NodeCondition, NodeDescription, NodeEncryption, NodeProblem, PathFault, PublicKey};
 use shoal_core::validate::{MAX_DEVICES, MAX_PATHS};
 use shoal_overlay_net::desired::PortKey;
 use shoal_overlay_net::wireguard::Kind;
@@ -133,7 +133,7 @@ pub(crate) async fn update_description(
             problems: host_problems,
             devices,
         } = host.borrow_and_update().clone();
-        let (routes, problems, taken, (encryption_state, paths)) = {
+        let (routes, problems, taken, (encryption_state, paths, is_isolated)) = {
             let now = status.borrow_and_update();
             let problems = host_problems
                 .into_iter()
@@ -143,7 +143,7 @@ pub(crate) async fn update_description(
                 routes(&now.routes),
                 problems.take(MAX_PROBLEMS).collect(),
                 PortConflicts(now.ports_taken.clone()),
-                (encryption(&now), path_faults(&now)),
+                (encryption(&now), path_faults(&now), now.is_isolated()),
             )
         };
         ports.send_if_modified(|current| replace(current, taken));
@@ -153,6 +153,10 @@ pub(crate) async fn update_description(
                 | replace(&mut description.devices, devices)
                 | replace(&mut description.encryption, encryption_state)
                 | replace(&mut description.paths, paths)
+                | match is_isolated {
+                    true => description.conditions.insert(NodeCondition::DataPathDead),
+                    false => description.conditions.remove(&NodeCondition::DataPathDead),
+                }
         });
         if current {
             throttle(&mut status, &ports).await;

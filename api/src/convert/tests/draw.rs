@@ -230,6 +230,10 @@ impl ValueGen {
                     writers: d.map(Self::number_u32),
                 }),
                 released_data: d.list(|d| DataId::mint(&mut d.ids)).into_iter().collect(),
+                conditions: d
+                    .list(|d| d.pick(&shoal_core::model::NodeCondition::ALL))
+                    .into_iter()
+                    .collect(),
                 volume_drivers: d.list(Self::text).into_iter().collect(),
                 host_paths: d.map(|d| {
                     d.pick(&[
@@ -265,6 +269,7 @@ impl ValueGen {
                 message: self.text(),
                 since: self.wall(),
                 at: self.timestamp(),
+                avoided: self.flag(),
             },
             manager: self.maybe(|d| ManagerStatus {
                 raft_id: d.number(),

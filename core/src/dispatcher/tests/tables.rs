@@ -501,6 +501,7 @@ fn node(id: &NodeId, address: &str, state: NodeState) -> Node {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,

@@ -5,8 +5,8 @@
 //! in a release.
 
 use super::{
-    AUTOMATION, BACKUPS, DATA_IDENTITIES, DOCKER_SPECS, ENCRYPTED_NETWORKS, FAILED_REVISIONS, HOST_PATHS,
-    MODEL_VERSION, NEXT_KEYS, ROLES, ROUTES, VOLUME_NODES,
+    AUTOMATION, BACKUPS, DATA_IDENTITIES, DOCKER_SPECS, ENCRYPTED_NETWORKS, FAILED_REVISIONS, HEALTH,
+    HOST_PATHS, MODEL_VERSION, NEXT_KEYS, ROLES, ROUTES, VOLUME_NODES,
 };
 use crate::{
     model::{
@@ -97,7 +97,9 @@ impl Format {
             message: _,
             since: _,
             at: _,
+            avoided,
         } = status;
+        self.since(HEALTH, avoided);
         description.iter_mut().for_each(|it| self.description(it));
     }
 
@@ -121,6 +123,7 @@ impl Format {
             volume_drivers,
             data,
             released_data,
+            conditions,
         } = description;
         self.since(VOLUME_NODES, volumes);
         self.since(ENCRYPTED_NETWORKS, encryption);
@@ -138,6 +141,7 @@ impl Format {
         self.since(BACKUPS, volume_drivers);
         self.since(DATA_IDENTITIES, data);
         self.since(DATA_IDENTITIES, released_data);
+        self.since(HEALTH, conditions);
     }
 
     fn service(self, service: &mut Service) {

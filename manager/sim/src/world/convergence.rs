@@ -121,9 +121,9 @@ impl World {
     /// Checks that each worker runs exactly its assigned tasks.
     fn check_workers(&self, view: &StoreView) -> Result<(), String> {
         for (number, worker) in self.workers.iter().enumerate() {
-            let ready = view
-                .node(&worker.node)
-                .is_some_and(|node| node.status.state == NodeState::Ready);
+            let ready = view.node(&worker.node).is_some_and(|node| {
+                node.status.state == NodeState::Ready && node.conditions().next().is_none()
+            });
             if !ready {
                 let node = view.node(&worker.node);
                 return Err(format!(

@@ -15,6 +15,7 @@ pub(super) enum Undo {
     RestoreLink(Endpoint, Endpoint),
     Restart(usize),
     RestartWorker(usize),
+    WorkerHealth(usize),
     Network,
     DiskSpace(usize),
     DiskSpeed(usize),
@@ -62,7 +63,8 @@ impl World {
             24..29 => self.cut_one_way(),
             29..31 => self.half_connect(leader.unwrap_or(member)),
             31..37 => self.isolate(leader.unwrap_or(member)),
-            37..47 => self.degrade_network(),
+            37..43 => self.degrade_network(),
+            43..47 => self.degrade_worker(),
             47..53 => self.fill_disk(member),
             53..59 => self.stall_disk(member),
             59..64 => self.jump_clock(leader.unwrap_or(member)),
@@ -87,6 +89,7 @@ impl World {
             Undo::RestoreLink(from, to) => self.network.restore_link(from, to),
             Undo::Restart(member) => self.start_member(member),
             Undo::RestartWorker(worker) => self.workers[worker].running = true,
+            Undo::WorkerHealth(worker) => self.workers[worker].set_condition(None),
             Undo::Network => (self.network.loss, self.network.duplicate, self.network.late) = (0, 0, 0),
             Undo::DiskSpace(member) => self.repair_disk(member),
             Undo::DiskSpeed(member) => self.members[member].disk.stall = 0,
@@ -107,7 +110,16 @@ impl World {
         for worker in &mut self.workers {
             worker.running = true;
             worker.fails_tasks = false;
+            worker.set_condition(None);
         }
+    }
+
+    fn degrade_worker(&mut self) {
+        self.counters.fault(Fault::WorkerUnhealthy);
+        let worker = self.rng.index(self.workers.len());
+        self.workers[worker].set_condition(self.rng.pick(&shoal_core::model::NodeCondition::ALL).copied());
+        let duration = self.rng.between(2000 * MS, 40_000 * MS);
+        self.schedule_after(duration, Event::Undo(Undo::WorkerHealth(worker)));
     }
 
     fn crash(&mut self, member: usize) {

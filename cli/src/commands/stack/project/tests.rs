@@ -79,6 +79,7 @@ fn cluster(is_remote: bool, nodes: u64) -> Cluster {
             message: String::new(),
             since: WallTime(0),
             at: Timestamp::ZERO,
+            avoided: false,
         },
         manager: None,
         key_digest: None,
