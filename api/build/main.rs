@@ -32,7 +32,7 @@ const REDACTED: [&str; 14] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 29] = [
+const FILES: [&str; 30] = [
     "access",
     "audit",
     "automation",
@@ -53,6 +53,7 @@ const FILES: [&str; 29] = [
     "nouns",
     "operations",
     "payloads",
+    "problems",
     "raft",
     "routing",
     "storage",

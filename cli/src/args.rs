@@ -67,6 +67,8 @@ pub(crate) enum Command {
     /// Manage the tokens of scripts and CI jobs
     #[command(subcommand)]
     Token(commands::token::TokenCommand),
+    /// List the cluster's problems; exits with 1 if there are any
+    Status(crate::output::ListArgs),
     /// Show who changed what, and which requests were refused
     Audit(commands::audit::AuditArgs),
     /// Open the cluster's dashboard in a browser

@@ -46,6 +46,7 @@ pub(crate) mod service;
 mod session;
 pub(crate) mod stack;
 pub(crate) mod stats;
+mod status;
 pub(crate) mod system;
 pub(crate) mod token;
 pub(crate) mod top;
@@ -150,6 +151,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Config(command) => payload::run(&client, command).await,
         Command::Node(command) => node::run(&client, command).await,
         Command::Job(command) => job::run(&client, command).await,
+        Command::Status(list) => status::run(&client, list).await,
         Command::Route(command) => route::run(&client, command).await,
         Command::Token(command) => token::run(&client, command).await,
         Command::Audit(args) => audit::run(&client, args).await,

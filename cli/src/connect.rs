@@ -25,8 +25,8 @@ use shoal_api::{
         containers_client::ContainersClient, control_client::ControlClient,
         dashboard_client::DashboardClient, exec_client::ExecClient, images_client::ImagesClient,
         local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
-        routing_client::RoutingClient, usage_client::UsageClient, users_client::UsersClient,
-        volumes_client::VolumesClient, watch_client::WatchClient,
+        problems_client::ProblemsClient, routing_client::RoutingClient, usage_client::UsageClient,
+        users_client::UsersClient, volumes_client::VolumesClient, watch_client::WatchClient,
     },
 };
 use slow_notice::SlowNotice;
@@ -334,6 +334,10 @@ impl Connection {
 
     pub(crate) fn automation(&self) -> AutomationClient<ClientChannel> {
         AutomationClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn problems(&self) -> ProblemsClient<ClientChannel> {
+        ProblemsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn routing(&self) -> RoutingClient<ClientChannel> {

@@ -141,7 +141,14 @@ pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceEx
     }
 }
 
-fn by_slot<'a>(view: &'a StoreView, service: &Service) -> BTreeMap<&'a Slot, Vec<Arc<Task>>> {
+/// Returns why a slot's task is not running, as `CODE: DETAIL`. `tasks` are the slot's, oldest first.
+pub(crate) fn describe_slot(view: &StoreView, tasks: &[Arc<Task>], now: Timestamp) -> Option<String> {
+    let reason = slot_reason(view, tasks, now, &mut DiagnosisCache::default())?;
+    Some(format!("{}: {}", reason.code, reason.detail))
+}
+
+/// Returns the tasks of each slot, oldest first. For a job, these are the tasks of the current run.
+pub(crate) fn by_slot<'a>(view: &'a StoreView, service: &Service) -> BTreeMap<&'a Slot, Vec<Arc<Task>>> {
     let mut slots: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for task in view.tasks_of_service(&service.id) {
         if in_current_run(service, task) {

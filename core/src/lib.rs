@@ -37,6 +37,7 @@ pub mod node_identity;
 pub mod node_scope;
 mod orchestrator;
 pub mod planner;
+pub mod problems;
 mod reaper;
 pub mod rebalancer;
 pub mod registry;

@@ -12,6 +12,7 @@ mod inbox;
 mod lag;
 mod metrics;
 mod probes;
+pub(crate) mod proxy_reports;
 mod removed_tasks;
 mod sessions;
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod leader_tasks;
 pub mod manager;
 mod membership;
 mod node_events;
+pub mod problems;
 pub mod recover;
 pub mod resolver;
 pub mod restore;

@@ -1,11 +1,12 @@
 //! Serves `GET /metrics` for Prometheus on a separate address, disabled by default.
 //!
 //! Values are collected on each request, not in the background. The endpoint is unauthenticated, so it
-//! exposes nothing secret: labels contain only service names, routes and task IDs.
+//! exposes nothing secret: labels contain only the names of objects and task IDs.
 
 mod certificates;
 mod manager;
 mod page;
+mod problems;
 mod process;
 mod volumes;
 mod worker;
@@ -115,6 +116,7 @@ async fn gather(roles: &Roles) -> Page {
     worker::add(&mut page, roles).await;
     if let Some(manager) = roles.manager() {
         manager::add(&mut page, &manager);
+        problems::add(&mut page, &manager).await;
         certificates::add(&mut page, &manager.view());
     }
     page

@@ -199,9 +199,7 @@ impl Pool {
             .by_cookie
             .values()
             .any(|backend| backend.is_unreachable())
-            .then(|| {
-                format!("a task of {name} accepts no connections: check that it listens on 0.0.0.0:{port}")
-            })
+            .then(|| shoal_core::routes::describe_unreachable(name, port))
     }
 
     pub(crate) fn held(&self) -> usize {

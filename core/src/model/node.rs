@@ -207,6 +207,10 @@ impl NodeProblem {
         }
     }
 
+    pub(crate) fn is_port_conflict(&self) -> bool {
+        self.what.starts_with(Self::UNPUBLISHED_PORT)
+    }
+
     /// Returns why the node cannot bind `port`, if that is the problem.
     pub fn about_port(&self, port: &PublishedPort) -> Option<&str> {
         let number = port.published;

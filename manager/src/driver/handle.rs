@@ -6,6 +6,7 @@ use super::{
     events::{EventLog, NeedsResync, Subscription},
     history::{EventGap, EventPage},
     metrics::ManagerMetrics,
+    proxy_reports::ProxyReports,
 };
 use shoal_core::{
     dispatcher::{Assignments, Position, SessionStart, TaskReport},
@@ -108,6 +109,7 @@ pub struct DriverHandle {
     events: Arc<EventLog>,
     leader: watch::Receiver<LeaderState>,
     sessions: Arc<AtomicU64>,
+    pub(crate) proxy_reports: ProxyReports,
     metrics: ManagerMetrics,
 }
 
@@ -136,6 +138,7 @@ impl DriverHandle {
             events,
             leader,
             sessions: Arc::new(AtomicU64::new(0)),
+            proxy_reports: ProxyReports::default(),
             metrics,
         }
     }

@@ -10,6 +10,7 @@ use crate::{
     backup::ClusterBackups,
     dashboard::TokenAuthenticator,
     images::ImageFinder,
+    problems::ProblemsService,
     resolver::ImageResolver,
     services::{
         automation::AutomationService,
@@ -42,9 +43,9 @@ use shoal_api::{
         dashboard_server::DashboardServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
         host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
         members_server::MembersServer, needs_server::NeedsServer, node_changes_server::NodeChangesServer,
-        payloads_server::PayloadsServer, raft_server::RaftServer, routing_server::RoutingServer,
-        streams_server::StreamsServer, usage_server::UsageServer, users_server::UsersServer,
-        volumes_server::VolumesServer, watch_server::WatchServer,
+        payloads_server::PayloadsServer, problems_server::ProblemsServer, raft_server::RaftServer,
+        routing_server::RoutingServer, streams_server::StreamsServer, usage_server::UsageServer,
+        users_server::UsersServer, volumes_server::VolumesServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -134,6 +135,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(WatchServer::new(watch)))
         .add_service(bounded!(DispatcherServer::new(dispatcher)))
         .add_service(bounded!(NodeChangesServer::new(changes)))
+        .add_service(bounded!(ProblemsServer::new(ProblemsService(handle()))))
         .add_service(bounded!(NeedsServer::new(needs)))
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))

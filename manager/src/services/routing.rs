@@ -8,7 +8,7 @@ use super::{control::write::parse_request_id, volumes::RpcResult, write_error_st
 use crate::{
     access::{CallScope, caller_node},
     acme::route_certificates,
-    driver::DriverHandle,
+    driver::{DriverHandle, proxy_reports::NodeReport},
 };
 use feed::ConfigFeed;
 use shoal_api::{
@@ -17,38 +17,23 @@ use shoal_api::{
 };
 use shoal_core::{
     autoscaler, canary, explain,
-    model::{NodeId, ServiceId, Timestamp, UpdateState},
+    model::{NodeId, Timestamp, UpdateState},
+    problems,
     request::{Request as Write, RoutingChange},
     routes,
     store::{StoreView, format},
 };
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-/// A report that its node has not repeated for this long is dropped.
-const REPORT_LIFETIME: Duration = Duration::from_secs(10);
-
 #[derive(Debug)]
 pub(crate) struct RoutingService {
     handle: DriverHandle,
     feed: Arc<ConfigFeed>,
-    reports: Mutex<BTreeMap<NodeId, NodeReport>>,
     shutdown: CancellationToken,
-}
-
-#[derive(Debug)]
-struct NodeReport {
-    received: Instant,
-    problem: String,
-    /// The numbers of requests and errors, by update.
-    canaries: BTreeMap<(ServiceId, Timestamp), (u64, u64)>,
 }
 
 #[tonic::async_trait]
@@ -81,10 +66,14 @@ impl Routing for RoutingService {
                 ..v1::RouteSummary::default()
             }),
             settings: view.cluster().map(|cluster| cluster.spec.routing.clone().into()),
-            problems: if scope == CallScope::All {
-                self.problems(&view)
-            } else {
-                Vec::new()
+            problems: match &scope {
+                CallScope::User { name, rights } => {
+                    let mut found = problems::of_routes(&view, &self.handle.proxy_reports.problems());
+                    problems::retain_visible(&mut found, &view, name, rights);
+                    found.into_iter().map(|it| it.cause).collect()
+                }
+                CallScope::All => self.problems(&view),
+                CallScope::Node(_) => Vec::new(),
             },
         }))
     }
@@ -160,7 +149,6 @@ impl RoutingService {
         Self {
             handle,
             feed,
-            reports: Mutex::default(),
             shutdown,
         }
     }
@@ -185,7 +173,7 @@ impl RoutingService {
             }
         }
         let updates: Vec<_> = canaries.keys().cloned().collect();
-        let (view, mut reports) = (self.handle.view(), self.reports());
+        let (view, mut reports) = (self.handle.view(), self.handle.proxy_reports.current());
         reports.insert(
             node,
             NodeReport {
@@ -215,7 +203,7 @@ impl RoutingService {
     }
 
     fn problems(&self, view: &StoreView) -> Vec<String> {
-        let (mut nodes, reports) = (routes::serving_nodes(view), self.reports());
+        let (mut nodes, reports) = (routes::serving_nodes(view), self.handle.proxy_reports.current());
         if nodes.is_empty() {
             return vec!["no node matches the constraints of --route-nodes".to_owned()];
         }
@@ -232,12 +220,6 @@ impl RoutingService {
         problems
             .chain(broken.map(|(_, route)| format!("route {route}: its authentication service is missing")))
             .collect()
-    }
-
-    fn reports(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeReport>> {
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        reports.retain(|_, report| report.received.elapsed() < REPORT_LIFETIME);
-        reports
     }
 }
 

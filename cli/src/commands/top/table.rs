@@ -206,6 +206,15 @@ fn describe_service(view: &StoreView, service: &Service) -> ([String; 4], Condit
             None if running < desired => ("degraded".to_owned(), Condition::Degraded),
             None => ("running".to_owned(), Condition::Normal),
         };
+    let problem = shoal_core::problems::of_service(view, service, view.now())
+        .into_iter()
+        .next();
+    let severity = if running == 0 {
+        Condition::Failed
+    } else {
+        Condition::Degraded
+    };
+    let (state, condition) = problem.map_or((state, condition), |it| (it.kind.to_owned(), severity));
     let image = service.spec.task.container.image.clone();
     (
         [
@@ -225,6 +234,7 @@ fn describe_node(view: &StoreView, node: &Node) -> ([String; 4], Condition) {
         .count()
         .to_string();
     let condition = match node.status.state {
+        NodeState::Ready if !node.health().is_empty() => Condition::Degraded,
         NodeState::Ready => Condition::Normal,
         NodeState::Unknown => Condition::Degraded,
         NodeState::Down => Condition::Failed,
@@ -233,7 +243,9 @@ fn describe_node(view: &StoreView, node: &Node) -> ([String; 4], Condition) {
         [
             node.spec.role.name(),
             &tasks,
-            node.status.state.name(),
+            node.conditions()
+                .next()
+                .map_or(node.status.state.name(), |it| it.name()),
             node.spec.availability.name(),
         ]
         .map(str::to_owned),

@@ -68,7 +68,8 @@ export function taskStatus(task) {
 }
 
 /** @param {api.Node} node */
-export function nodeStatus({ spec, status: { state } }) {
+export function nodeStatus({ spec, status: { state, avoided } }) {
+  if (avoided) return status("bad", "Unhealthy");
   if (state !== "NODE_STATE_READY") return status(state === "NODE_STATE_DOWN" ? "bad" : "warn", enumLabel(state));
   if (spec.availability === "AVAILABILITY_DRAIN") return status("idle", "Drained");
   return spec.availability === "AVAILABILITY_PAUSE" ? status("idle", "Paused") : status("good", "Ready");
@@ -89,4 +90,15 @@ export function backupStatus(backup = {}) {
   if (backup.retentionError) return status("warn", "Retention failed");
   if (backup.late) return status("warn", "Backup late");
   return backup.last ? status("good", "Backed up") : status("idle", "No backup");
+}
+
+/** @param {Status} item */
+export const needsAttention = ({ tone }) => tone !== "good" && tone !== "idle";
+
+/** @param {api.Node} node */
+export function networkProblems({ description: { problems = [], paths = [] } = {} }) {
+  return [
+    ...problems.map(({ what, remedy }) => (remedy ? `${what}: ${remedy}` : `${what}`)),
+    ...paths.map(({ address, fault }) => `${enumLabel(fault?.replace("PATH_FAULT_", ""))} path to ${address}`),
+  ];
 }

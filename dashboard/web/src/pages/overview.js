@@ -3,33 +3,37 @@
 import { h } from "preact";
 import { useState } from "preact/hooks";
 import { cluster } from "../api/cluster.js";
-import { useNodes, useRoutes, useUsage, useVolumes, useWhy } from "../api/queries.js";
+import { POLL_MS, useNodes, useQuery, useUsage } from "../api/queries.js";
 import { bytes, cpu, plural } from "../format.js";
 import { serviceHealth, totalHealth } from "../model/health.js";
-import { findProblems } from "../model/problems.js";
-import { href } from "../router.js";
+import { status } from "../model/status.js";
+import { href, serviceHref } from "../router.js";
 import { badge, card, link, pageHeader, prose } from "../ui/elements.js";
 import { html } from "../ui/html.js";
 import { icon } from "../ui/icons.js";
 import { nodeMap } from "../ui/node-map.js";
 import { stackTable, totalUsage } from "./stacks.js";
 
-/** Each visible problem of a service costs a call. */
+/** @typedef {import("../model/status.js").Status & {name: string, link?: string, detail?: string}} Problem */
+
 const PROBLEMS_PER_PAGE = 6;
 
 export function Overview() {
   const [nodes, usage] = [useNodes(), useUsage()];
-  const problems = findProblems(nodes, useVolumes(), useRoutes());
+  const { data, error } = useQuery("Problems/ListProblems", {}, { version: cluster.versions.nodes, every: POLL_MS });
+  const problems = error
+    ? [{ ...status("bad", "Unavailable"), name: "Cluster", detail: error.message }]
+    : data && [...(data.problems ?? []).map(describe), ...inProgress()];
   return [
     pageHeader("Overview"),
-    h(Problems, { problems }),
+    problems && h(Problems, { problems }),
     totals(usage),
     nodeMap(nodes.data, usage),
     stackTable("Stacks", usage, 10),
   ];
 }
 
-/** @param {{problems: import("../model/problems.js").Problem[]}} props */
+/** @param {{problems: Problem[]}} props */
 function Problems({ problems }) {
   const [offset, setOffset] = useState(0);
   if (problems.length === 0)
@@ -38,10 +42,10 @@ function Problems({ problems }) {
   const end = Math.min(start + PROBLEMS_PER_PAGE, problems.length);
   const items = problems.slice(start, end).map(
     (problem, index) => html`
-      <li key=${problem.service?.id ?? index}>
+      <li key=${index}>
         ${badge(problem)}
         <strong>${problem.link ? link(problem.link, problem.name) : problem.name}</strong>
-        <p class="muted">${problem.service ? h(Explanation, { service: problem.service }) : prose(problem.detail)}</p>
+        <p class="muted">${prose(problem.detail)}</p>
       </li>`,
   );
   const pager = html`
@@ -52,15 +56,25 @@ function Problems({ problems }) {
   return card(title, html`<ul class="problems">${items}</ul>`, problems.length > PROBLEMS_PER_PAGE && pager);
 }
 
-/** @param {{service: api.Service}} props */
-function Explanation({ service }) {
-  const { data, error } = useWhy(service);
-  const run = service.automation?.job?.runs?.at(-1);
-  if (run?.state === "RUN_STATE_FAILED") return `Run ${run.number}: ${run.message}`;
-  const { running, desired } = serviceHealth(service);
-  const reason = data?.reasons?.find(({ owner }) => owner === "user") ?? data?.reasons?.[0];
-  const why = reason?.detail ? `${reason.code}: ${reason.detail}` : (data?.summary ?? error?.message);
-  return prose([`${running} of ${desired} running`, why].filter(Boolean).join(" · "));
+/** @param {api.ClusterProblem} problem @returns {Problem} */
+function describe({ object = "", name = "", kind = "", cause, nextStep }) {
+  /** @type {Record<string, string>} */
+  const links = {
+    service: href("services", name),
+    volume: href("volumes", name),
+    node: href("nodes"),
+    route: href("routes"),
+  };
+  return { ...status("bad", kind), name: name || "Cluster", link: links[object], detail: `${cause} · ${nextStep}` };
+}
+
+/** @returns {Problem[]} */
+function inProgress() {
+  return cluster.listedServices().flatMap((service) => {
+    const health = serviceHealth(service);
+    const detail = `${health.running} of ${health.desired} running`;
+    return health.tone === "busy" ? [{ ...health, name: service.spec.name, link: serviceHref(service), detail }] : [];
+  });
 }
 
 /** @param {api.GetUsageResponse | undefined} usage */

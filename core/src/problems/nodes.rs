@@ -1,0 +1,43 @@
+//! The problems of a node: being down, its conditions, and what it reports about its host.
+
+use super::{Observations, Problem, Subject};
+use crate::model::{Availability, Node, NodeProblem, NodeState};
+
+pub(super) fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
+    let name = node.name();
+    let subject = Subject::Node(name.to_owned());
+    if node.status.state != NodeState::Ready {
+        let is_in_maintenance = node.spec.availability == Availability::Drain && node.manager.is_none();
+        let step =
+            format!("start the machine and its shoald, or run `shoal node rm {name}` if it is gone for good");
+        return Vec::from_iter(
+            (!is_in_maintenance).then(|| subject.has("node-down", &node.status.message, step)),
+        );
+    }
+    let kind = |problem: &NodeProblem| {
+        let condition = node.conditions().find(|it| it.problem(name).what == problem.what);
+        condition.map_or(
+            if problem.is_port_conflict() {
+                "port-taken"
+            } else {
+                "node-problem"
+            },
+            |it| it.name(),
+        )
+    };
+    let reported = node.description.iter().flat_map(|it| &it.problems);
+    let mut problems = Vec::from_iter(reported.map(|it| subject.has(kind(it), &it.what, &it.remedy)));
+    if node
+        .manager
+        .as_ref()
+        .is_some_and(|it| seen.silent_managers.contains(&it.raft_id))
+    {
+        let step = format!("run `shoal cluster info` on {name}");
+        problems.push(subject.has(
+            "manager-unreachable",
+            "the leader gets no response from its manager",
+            step,
+        ));
+    }
+    problems
+}

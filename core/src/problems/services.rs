@@ -1,0 +1,155 @@
+//! The problems of a service: missing replicas, crash loops, stopped updates, and failed or hung jobs.
+
+use super::{Problem, Subject};
+use crate::{
+    explain,
+    model::{NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
+    orchestrator::{
+        job::is_between_runs,
+        slot::{SlotState, is_desired, state_of},
+        tasks::{is_live, is_unplaceable},
+    },
+    restart,
+    store::StoreView,
+};
+use std::{sync::Arc, time::Duration};
+
+/// A task that has not reached its next state in this time has stalled. It allows for a large image.
+const STALL_TIME: Duration = Duration::from_secs(5 * 60);
+
+/// A running replica is still in a crash loop if it has failed this often within the window.
+const CRASHES: usize = 3;
+const CRASH_WINDOW: Duration = Duration::from_secs(5 * 60);
+
+/// A run is hung once it has made a scheduled time be skipped, and has lasted this long and twice as long as any recent one.
+const MIN_HUNG_TIME: Duration = Duration::from_secs(60);
+
+/// Returns a service's problems, the most severe first. Standalone containers have none.
+pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Problem> {
+    if service.spec.own.is_some() || service.removal.is_some() {
+        return Vec::new();
+    }
+    let subject = Subject::Service(service.spec.name.clone());
+    let found = [
+        of_replicas(view, service, &subject, now),
+        of_runs(service, &subject, now),
+        of_update(service, &subject),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
+    if is_between_runs(service) {
+        return None;
+    }
+    let slots = explain::by_slot(view, service);
+    let (kind, tasks) = slots
+        .values()
+        .find_map(|tasks| Some((slot_fault(view, service, tasks, now)?, tasks)))?;
+    let error = || tasks.iter().rev().find_map(|it| it.status.error.clone());
+    let reason = match kind {
+        "crash-loop" => error().unwrap_or_else(|| "its process keeps exiting".to_owned()),
+        _ => explain::describe_slot(view, tasks, now).unwrap_or_default(),
+    };
+    let (name, (running, desired)) = (&service.spec.name, explain::counts(view, service));
+    let step = format!("see `shoal service why {name}` and `shoal service logs {name}`");
+    let node = tasks.iter().rev().find_map(|it| view.node(it.node.as_ref()?));
+    let broken = node.filter(|it| it.status.state != NodeState::Ready || it.conditions().next().is_some());
+    Some(Problem {
+        origin: broken.map(|it| Subject::Node(it.name().to_owned())),
+        ..subject.has(kind, format!("{running} of {desired} running; {reason}"), step)
+    })
+}
+
+/// Returns the kind of a slot's problem. `tasks` are the slot's, oldest first.
+fn slot_fault(
+    view: &StoreView,
+    service: &Service,
+    tasks: &[Arc<Task>],
+    now: Timestamp,
+) -> Option<&'static str> {
+    let Some(task) = tasks.iter().rfind(|task| is_live(task)) else {
+        let last = tasks.last()?;
+        let has_failed = last.status.state != TaskState::Complete
+            && state_of(view, tasks.iter()) == SlotState::Ended
+            && is_desired(view, service, &last.slot);
+        return has_failed.then_some(if service.spec.mode.is_job() {
+            "job-failed"
+        } else {
+            "replicas-missing"
+        });
+    };
+    let is_crash = |old: &&Arc<Task>| {
+        old.revision == task.revision
+            && matches!(old.status.state, TaskState::Failed | TaskState::Rejected)
+            && !restart::was_lost(old)
+            && now.since(old.status.at) < CRASH_WINDOW
+    };
+    let is_running = task.status.state == TaskState::Running;
+    let is_blocked = is_unplaceable(task)
+        || task
+            .wait
+            .as_ref()
+            .is_some_and(|it| it.code == WaitCode::VolumeNode);
+    if is_blocked && !is_held(view, task) {
+        Some("replicas-missing")
+    } else if (task.restarts.streak > 0 && !is_running) || tasks.iter().filter(is_crash).count() >= CRASHES {
+        Some("crash-loop")
+    } else {
+        let since = task.status.at.max(task.not_before.unwrap_or_default());
+        (!is_running && !task.is_dormant() && now.since(since) > STALL_TIME).then_some("replicas-missing")
+    }
+}
+
+/// Returns whether the task waits for a backup, restore or move of its data.
+fn is_held(view: &StoreView, task: &Task) -> bool {
+    let mut operations = view.volume_operations().filter(|it| it.holds_tasks());
+    operations.any(|it| {
+        crate::volumes::locations(view, task)
+            .iter()
+            .any(|data| it.involves(&data.volume, &data.node))
+    })
+}
+
+fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
+    let (name, job) = (&service.spec.name, &service.automation.job);
+    if !service.is_scheduled() || job.suspended {
+        return None;
+    }
+    let completed = job.runs.iter().filter(|it| it.state == RunState::Completed);
+    let longest = completed
+        .filter_map(|it| Some(it.finished_at?.since(it.started_at)))
+        .max();
+    if let Some(run) = job.active_run()
+        && job
+            .last_skipped
+            .as_ref()
+            .is_some_and(|it| it.due > run.started_at)
+        && now.since(run.since) > MIN_HUNG_TIME.max(longest.unwrap_or_default().saturating_mul(2))
+    {
+        let cause = format!("run {} has not ended, so later runs are skipped", run.number);
+        return Some(subject.has(
+            "job-hung",
+            cause,
+            format!("run `shoal job stop {name}`, and give the job a timeout"),
+        ));
+    }
+    let last = job.runs.iter().rfind(|it| it.state != RunState::Running)?;
+    let step = format!("see `shoal service logs {name}`, and repeat it with `shoal job run {name}`");
+    (last.state == RunState::Failed).then(|| {
+        subject.has(
+            "job-failed",
+            format!("run {}: {}", last.number, last.message),
+            step,
+        )
+    })
+}
+
+fn of_update(service: &Service, subject: &Subject) -> Option<Problem> {
+    let (name, update) = (&service.spec.name, service.update.as_ref()?);
+    let step = format!(
+        "deploy a correction, or run `shoal service rollback {name}` or `shoal service resume {name}`"
+    );
+    matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused)
+        .then(|| subject.has("update-paused", &update.message, step))
+}
