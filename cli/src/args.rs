@@ -69,6 +69,9 @@ pub(crate) enum Command {
     Token(commands::token::TokenCommand),
     /// List the cluster's problems; exits with 1 if there are any
     Status(crate::output::ListArgs),
+    /// Send lasting problems to a webhook or by mail
+    #[command(subcommand)]
+    Alert(commands::alert::AlertCommand),
     /// Show who changed what, and which requests were refused
     Audit(commands::audit::AuditArgs),
     /// Open the cluster's dashboard in a browser

@@ -2,6 +2,7 @@
 //!
 //! A command makes no decisions about the cluster: it sends requests, displays the responses and waits.
 
+pub(crate) mod alert;
 mod archive;
 pub(crate) mod attach;
 pub(crate) mod audit;
@@ -152,6 +153,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Node(command) => node::run(&client, command).await,
         Command::Job(command) => job::run(&client, command).await,
         Command::Status(list) => status::run(&client, list).await,
+        Command::Alert(command) => alert::run(&client, command).await,
         Command::Route(command) => route::run(&client, command).await,
         Command::Token(command) => token::run(&client, command).await,
         Command::Audit(args) => audit::run(&client, args).await,

@@ -4,6 +4,7 @@
 //! no I/O and has no clock or random source. Time, ids and input are arguments, so a run can be replayed and
 //! the same state always produces the same bytes.
 
+pub mod alerts;
 pub mod allocator;
 pub mod autoscaler;
 pub mod backup_schedule;

@@ -4,6 +4,7 @@
 //! These are plain values: validation is in `validate`, storage in `store`, and the protobuf forms in the
 //! `api` crate.
 
+pub mod alert;
 pub mod automation;
 pub mod backup;
 pub mod bytes;
@@ -35,6 +36,7 @@ pub mod user;
 pub mod volume;
 pub mod wait;
 
+pub use alert::{AlertFormat, AlertReceiver, AlertSpec};
 pub use automation::{
     Affinity, AutomationSpec, AutomationStatus, AutoscaleSpec, CronSchedule, JobRun, JobSchedule, JobStatus,
     Overlap, RebalanceStatus, ReplicaMove, RunState, ScaleStep, SkippedRun,

@@ -69,6 +69,18 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
     problems.extend(of_routes(view, &seen.proxies));
     problems.extend(data::all(view));
     problems.extend(credentials::all(view, seen));
+    let receivers = view.cluster().into_iter().flat_map(|it| &it.status.alerts);
+    problems.extend(
+        receivers
+            .filter(|(_, it)| !it.error.is_empty())
+            .map(|(name, it)| {
+                Subject::Alert(name.clone()).has(
+                    "alert-failed",
+                    &it.error,
+                    "check the receiver, or replace it with `shoal alert rm` and `add`",
+                )
+            }),
+    );
     problems.sort();
     problems
 }
@@ -77,7 +89,7 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
 pub fn of_routes(view: &StoreView, proxies: &BTreeMap<NodeId, String>) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |subject: Subject, cause: String| {
-        problems.push(subject.has("route-failing", cause, "see `shoal route ls`"))
+        problems.push(subject.has("route-failing", cause, "see `shoal route ls`"));
     };
     let has_routes = view.routed_services().next().is_some();
     if has_routes && routes::serving_nodes(view).is_empty() {

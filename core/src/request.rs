@@ -6,6 +6,7 @@
 //! request gets here.
 
 mod affinity_conflicts;
+mod alert;
 mod as_node;
 mod as_user;
 mod automation;
@@ -50,6 +51,7 @@ use crate::{
     store::{Change, StoreView, format},
     transfer::NodeContainers,
 };
+pub use alert::AlertChange;
 pub use automation::{AutomationChange, JobAction};
 pub use backup_store::StoreChange;
 pub(crate) use cluster::new_unlock_key;
@@ -220,6 +222,10 @@ pub enum Request {
     RotateUnlockKey,
     ChangeUser(UserChange),
     ChangeBackupStore(StoreChange),
+    ChangeAlert {
+        name: String,
+        change: AlertChange,
+    },
     ChangeVolumes(VolumeChange),
     ChangeRouting(RoutingChange),
     ChangeAutomation(AutomationChange),
@@ -466,6 +472,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::RotateJoinToken { role } => cluster::rotate_join_token(tx, *role),
         Request::RotateUnlockKey => cluster::rotate_unlock_key(tx),
         Request::ChangeUser(change) => user::change(tx, change),
+        Request::ChangeAlert { name, change } => alert::change(tx, name, change),
         Request::ChangeBackupStore(change) => backup_store::change(tx, change),
         Request::ChangeVolumes(change) => volume_record::change(tx, change),
         Request::ChangeRouting(change) => routing::change(tx, change),

@@ -35,6 +35,8 @@ pub fn as_new_cluster(original: &Cluster, ids: &mut IdGen) -> Cluster {
     // The hosts' DNS records lead to the original, so orders would only use up its rate limits.
     cluster.spec.routing.acme.clear();
     cluster.status.acme_account = None;
+    // A rehearsal's heartbeats would hide the death of the original.
+    cluster.status.alerts.clear();
     let status = &mut cluster.status;
     status.root_certificate.clear();
     status.sealed_root_key.clear();

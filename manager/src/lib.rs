@@ -5,6 +5,7 @@
 
 pub mod access;
 mod acme;
+mod alerts;
 mod audit;
 pub mod authority;
 mod autoscaler;
@@ -14,6 +15,7 @@ pub mod crash;
 mod dashboard;
 mod dedicated;
 pub mod driver;
+mod http_client;
 mod images;
 mod joining;
 mod leader_tasks;

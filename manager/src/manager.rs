@@ -14,6 +14,7 @@ pub(crate) use open::{open, own_identity};
 use crate::{
     access::AccessGuard,
     acme::Renewals,
+    alerts::AlertSender,
     audit::{AuditLog, AuditMember},
     authority::CertificateAuthority,
     backup::{self, ClusterBackups, ImageCollector},
@@ -426,6 +427,7 @@ impl Components {
                 .run(self.handle.clone(), self.managers.clone()),
         );
         tasks.spawn(sync_roster(self.handle.clone(), roster));
+        tasks.spawn(supervise(&self.handle, AlertSender(self.handle.clone())));
         tasks.spawn(announcer.run());
         tasks.spawn(supervise(&self.handle, self.volumes.clone()));
         let replicator = ImageReplicator {

@@ -3,6 +3,7 @@
 //! A service converts the request, calls the handle and converts the result; it makes no decisions. Requests
 //! are authorized before they get here.
 
+pub(crate) mod alerts;
 pub(crate) mod automation;
 mod backups;
 pub mod ca;
@@ -70,13 +71,14 @@ pub(crate) fn read_error_status(error: &ReadError) -> Status {
 }
 
 /// Returns the cluster without the secrets that only managers may see: the root key, the unlock key, the
-/// ACME account and the join secrets.
+/// ACME account, the receivers of alerts and the join secrets.
 fn redact_cluster(cluster: &Cluster) -> Cluster {
     Cluster {
         status: ClusterStatus {
             sealed_root_key: Vec::new(),
             unlock_key: String::new(),
             acme_account: None,
+            alerts: [].into(),
             join_tokens: shoal_core::model::JoinTokens::default(),
             ..cluster.status.clone()
         },

@@ -4,12 +4,30 @@
 
 use super::codecs::{OmitDefault, Or, OrDefault};
 use crate::v1;
-use shoal_core::model::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, Hold, JoinTokens, Meta};
+use shoal_core::model::{
+    AlertFormat, AlertReceiver, AlertSpec, Cluster, ClusterSpec, ClusterStatus, ExternalCa, Hold, JoinTokens,
+    Meta,
+};
 
 wire_struct!(infallible Meta <=> v1::Meta {
     version,
     created_at,
     updated_at,
+});
+
+same_variants!(AlertFormat, v1::AlertFormat, Json, Slack, Ntfy, Mail, Heartbeat);
+
+wire_struct!(AlertSpec <=> v1::AlertSpec {
+    url,
+    format,
+    mail_from,
+    mail_to,
+});
+
+wire_struct!(AlertReceiver <=> v1::AlertReceiver {
+    spec,
+    notified,
+    error,
 });
 
 wire_struct!(Cluster <=> v1::Cluster {
@@ -60,6 +78,7 @@ wire_struct!(ClusterStatus <=> v1::ClusterStatus {
     backup_warnings,
     hold,
     acme_account,
+    alerts,
     incarnations,
 } flatten join_tokens: JoinTokens {
     worker <=> worker_join_secret,

@@ -3,8 +3,8 @@
 //! There is exactly one. The I/O layer encrypts the root's private key; this crate treats it as opaque bytes.
 
 use super::{
-    AcmeAccount, AddressPools, BackupPolicy, BackupStatus, ClusterId, Incarnation, Labels, Meta, NodeId,
-    RoutingSettings, WallTime,
+    AcmeAccount, AddressPools, AlertReceiver, BackupPolicy, BackupStatus, ClusterId, Incarnation, Labels,
+    Meta, NodeId, RoutingSettings, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
@@ -136,6 +136,9 @@ pub struct ClusterStatus {
     /// The clusters that this one was restored from, oldest first, and then itself. Empty if it was never restored.
     #[serde(default)]
     pub incarnations: Vec<Incarnation>,
+    /// The receivers of alerts by name. They are no part of the spec, which clients read and write back whole.
+    #[serde(default)]
+    pub alerts: BTreeMap<String, AlertReceiver>,
 }
 
 /// The state of a restored cluster in which no task starts or ends and nothing is backed up.

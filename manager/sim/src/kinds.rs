@@ -73,6 +73,7 @@ kinds! {
             => "it takes effect only after longer than a run lasts",
         Request::RecordClusterBackup { .. }
             | Request::RecordKey { .. }
+            | Request::ChangeAlert { .. }
             | Request::RotateJoinToken { .. }
             | Request::RotateUnlockKey
             | Request::ChangeRouting(

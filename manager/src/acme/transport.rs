@@ -4,13 +4,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use rustls::{
-    ClientConfig,
-    crypto::ring::default_provider,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
-use rustls_platform_verifier::Verifier;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tower::BoxError;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,18 +17,8 @@ pub(super) struct Transport(reqwest::Client);
 impl Transport {
     /// Creates a client that trusts the system's roots and those in `roots`. Blocks while it reads the former.
     pub(super) fn new(roots: &str) -> Result<Self, BoxError> {
-        let roots: Vec<_> = CertificateDer::pem_slice_iter(roots.as_bytes()).collect::<Result<_, _>>()?;
-        let provider = Arc::new(default_provider());
-        let verifier = Verifier::new_with_extra_roots(roots, Arc::clone(&provider))?;
-        let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        let tls = tls
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_no_client_auth();
-        let builder = reqwest::Client::builder()
-            .https_only(true)
-            .timeout(REQUEST_TIMEOUT);
-        Ok(Self(builder.tls_backend_preconfigured(tls).build()?))
+        let builder = crate::http_client::builder(roots)?;
+        Ok(Self(builder.https_only(true).timeout(REQUEST_TIMEOUT).build()?))
     }
 }
 

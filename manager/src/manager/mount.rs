@@ -13,6 +13,7 @@ use crate::{
     problems::ProblemsService,
     resolver::ImageResolver,
     services::{
+        alerts::AlertsService,
         automation::AutomationService,
         ca::CaService,
         cluster_backups::ClusterBackupsService,
@@ -37,8 +38,8 @@ use crate::{
 use shoal_api::{
     limits::{CHUNK_BYTES, MAX_MESSAGE_BYTES},
     v1::{
-        audit_server::AuditServer, automation_server::AutomationServer, backups_server::BackupsServer,
-        ca_server::CaServer, cluster_backups_server::ClusterBackupsServer,
+        alerts_server::AlertsServer, audit_server::AuditServer, automation_server::AutomationServer,
+        backups_server::BackupsServer, ca_server::CaServer, cluster_backups_server::ClusterBackupsServer,
         containers_server::ContainersServer, control_server::ControlServer,
         dashboard_server::DashboardServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
         host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
@@ -136,6 +137,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(DispatcherServer::new(dispatcher)))
         .add_service(bounded!(NodeChangesServer::new(changes)))
         .add_service(bounded!(ProblemsServer::new(ProblemsService(handle()))))
+        .add_service(bounded!(AlertsServer::new(AlertsService(handle()))))
         .add_service(bounded!(NeedsServer::new(needs)))
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))

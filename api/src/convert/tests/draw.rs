@@ -17,14 +17,14 @@ use shoal_core::{
         ClusterSpec, ClusterStatus, ConsoleSize, ContainerSpec, CpuNanos, DataId, DataRecord, Dependency,
         DesiredState, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction, GenericAmount, GpuChoice,
         GpuRequest, HealthCheck, HealthTest, Hook, HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec,
-        ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse, Node, NodeDescription,
-        NodeEncryption, NodeId, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Placement, Platform,
-        PortMode, Preference, PreviousSpec, Propagation, Protocol, PublishedPort, Removal, RequestId,
-        Resources, RestartCondition, RestartHistory, RestartPolicy, Revision, RevisionKey, Role, Sandbox,
-        Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec,
-        StandaloneSpec, StartCondition, StopOptions, Task, TaskId, TaskSpec, TaskState, TaskStatus,
-        Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, Version, VolumeDriver,
-        VolumeNode, Wait, WaitCode, WallTime,
+        ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse, Node, NodeCondition,
+        NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault,
+        Placement, Platform, PortMode, Preference, PreviousSpec, Propagation, Protocol, PublishedPort,
+        Removal, RequestId, Resources, RestartCondition, RestartHistory, RestartPolicy, Revision,
+        RevisionKey, Role, Sandbox, Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Stack, StackId,
+        StackNetwork, StackSpec, StandaloneSpec, StartCondition, StopOptions, Task, TaskId, TaskSpec,
+        TaskState, TaskStatus, Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
+        Version, VolumeDriver, VolumeNode, Wait, WaitCode, WallTime,
     },
     store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
 };
@@ -181,8 +181,13 @@ impl ValueGen {
                     restored_at: d.wall(),
                 }),
                 acme_account: self.maybe(Self::acme_account),
+                alerts: self.map(Self::alert_receiver),
             },
         }
+    }
+
+    fn conditions(&mut self) -> std::collections::BTreeSet<NodeCondition> {
+        self.list(|d| d.pick(&NodeCondition::ALL)).into_iter().collect()
     }
 
     fn platform(&mut self) -> Platform {
@@ -230,10 +235,7 @@ impl ValueGen {
                     writers: d.map(Self::number_u32),
                 }),
                 released_data: d.list(|d| DataId::mint(&mut d.ids)).into_iter().collect(),
-                conditions: d
-                    .list(|d| d.pick(&shoal_core::model::NodeCondition::ALL))
-                    .into_iter()
-                    .collect(),
+                conditions: d.conditions(),
                 volume_drivers: d.list(Self::text).into_iter().collect(),
                 host_paths: d.map(|d| {
                     d.pick(&[

@@ -73,12 +73,14 @@ impl Format {
             hold,
             acme_account,
             incarnations,
+            alerts,
         } = status;
         self.since(BACKUPS, backup);
         self.since(BACKUPS, backup_warnings);
         self.since(BACKUPS, hold);
         self.since(ROUTES, acme_account);
         self.since(DATA_IDENTITIES, incarnations);
+        self.since(HEALTH, alerts);
         self.backup_status(backup);
     }
 

@@ -4,8 +4,9 @@ use super::ValueGen;
 use shoal_core::{
     dispatcher::TableCanary,
     model::{
-        AcmeAccount, AcmeOrder, CanarySpec, CanaryStatus, HostCertificate, HttpRoute, IssuedCertificate,
-        NetworkProbe, RouteProtocol, RouteTls, RoutingSettings, RoutingSpec, SecretText,
+        AcmeAccount, AcmeOrder, AlertFormat, AlertReceiver, AlertSpec, CanarySpec, CanaryStatus,
+        HostCertificate, HttpRoute, IssuedCertificate, NetworkProbe, RouteProtocol, RouteTls,
+        RoutingSettings, RoutingSpec, SecretText,
     },
 };
 
@@ -93,6 +94,20 @@ impl ValueGen {
             }),
             next_attempt: self.wall(),
             failures: self.number_u32(),
+            error: self.text(),
+        }
+    }
+
+    pub(super) fn alert_receiver(&mut self) -> AlertReceiver {
+        use AlertFormat::{Heartbeat, Json, Mail, Ntfy, Slack};
+        AlertReceiver {
+            spec: AlertSpec {
+                url: SecretText(self.text()),
+                format: self.pick(&[Json, Slack, Ntfy, Mail, Heartbeat]),
+                mail_from: self.text(),
+                mail_to: self.list(Self::text),
+            },
+            notified: self.list(Self::text).into_iter().collect(),
             error: self.text(),
         }
     }

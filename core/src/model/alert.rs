@@ -1,0 +1,45 @@
+//! A receiver of alerts, and what has been delivered to it.
+
+use super::SecretText;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlertReceiver {
+    pub spec: AlertSpec,
+    /// The titles of the problems that the receiver knows, and whose recovery it has not received.
+    pub notified: BTreeSet<String>,
+    /// Why the latest delivery failed; empty if it succeeded.
+    pub error: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlertSpec {
+    /// The URL of a webhook or mail server. It usually contains a credential.
+    pub url: SecretText,
+    pub format: AlertFormat,
+    pub mail_from: String,
+    pub mail_to: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AlertFormat {
+    Json,
+    Slack,
+    Ntfy,
+    Mail,
+    /// No alerts, but a regular request whose absence shows that the cluster is dead.
+    Heartbeat,
+}
+
+impl AlertFormat {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Json => "json",
+            Self::Slack => "slack",
+            Self::Ntfy => "ntfy",
+            Self::Mail => "mail",
+            Self::Heartbeat => "heartbeat",
+        }
+    }
+}

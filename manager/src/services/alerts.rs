@@ -1,0 +1,92 @@
+//! The `Alerts` service: adds, lists and removes the receivers of alerts.
+
+use super::{control::write::parse_request_id, volumes::RpcResult, write_error_status};
+use crate::{
+    alerts::{self, Message},
+    driver::DriverHandle,
+};
+use reqwest::Url;
+use shoal_api::{
+    convert::{Details, refusal_details, status},
+    v1::{self, ErrorCode, alerts_server::Alerts},
+};
+use shoal_core::{
+    alerts::Notification,
+    model::AlertSpec,
+    request::{AlertChange, Request as Write},
+};
+use tonic::{Request, Response};
+
+#[derive(Debug)]
+pub(crate) struct AlertsService(pub(crate) DriverHandle);
+
+#[tonic::async_trait]
+impl Alerts for AlertsService {
+    async fn add_alert(&self, request: Request<v1::AddAlertRequest>) -> RpcResult<v1::AddAlertResponse> {
+        let v1::AddAlertRequest {
+            name,
+            spec,
+            request_id,
+        } = request.into_inner();
+        let (spec, id) = (
+            AlertSpec::try_from(spec.unwrap_or_default())?,
+            parse_request_id(&request_id)?,
+        );
+        let (view, change) = (self.0.view(), AlertChange::Add(spec.clone()));
+        // A repeated request gets the result of the first.
+        if id.as_ref().is_none_or(|id| view.request_outcome(id).is_none()) {
+            change
+                .check(&view, &name)
+                .map_err(|it| status(refusal_details(it)))?;
+            alerts::send(&spec, &Message::new(&view, Notification::default()))
+                .await
+                .map_err(|error| {
+                    let details =
+                        Details::new(ErrorCode::Invalid, format!("the test message failed: {error}"));
+                    status(
+                        details.with_hint(
+                            "nothing was added; check the URL, and that the managers can reach it",
+                        ),
+                    )
+                })?;
+        }
+        self.0
+            .propose(Write::ChangeAlert { name, change }, id)
+            .await
+            .map_err(write_error_status)?;
+        Ok(Response::new(v1::AddAlertResponse {}))
+    }
+
+    async fn remove_alert(
+        &self,
+        request: Request<v1::RemoveAlertRequest>,
+    ) -> RpcResult<v1::RemoveAlertResponse> {
+        let v1::RemoveAlertRequest { name, request_id } = request.into_inner();
+        let write = Write::ChangeAlert {
+            name,
+            change: AlertChange::Remove,
+        };
+        self.0
+            .propose(write, parse_request_id(&request_id)?)
+            .await
+            .map_err(write_error_status)?;
+        Ok(Response::new(v1::RemoveAlertResponse {}))
+    }
+
+    async fn list_alerts(
+        &self,
+        _request: Request<v1::ListAlertsRequest>,
+    ) -> RpcResult<v1::ListAlertsResponse> {
+        let stored = self.0.view().cluster().map(|it| it.status.alerts.clone());
+        let alerts = stored.into_iter().flatten().map(|(name, mut receiver)| {
+            let url = Url::parse(&receiver.spec.url.0).ok();
+            receiver.spec.url.0 = url
+                .and_then(|it| it.host_str().map(str::to_owned))
+                .unwrap_or_default();
+            (name, receiver.into())
+        });
+        Ok(Response::new(v1::ListAlertsResponse {
+            alerts: alerts.collect(),
+        }))
+    }
+}
