@@ -115,6 +115,26 @@ pub enum StartError {
     Driver(#[from] driver::StartError),
 }
 
+impl StartError {
+    /// Returns whether the manager's files are damaged, so that only the other managers or a backup have its state.
+    pub fn is_damage(&self) -> bool {
+        matches!(self.storage(), Some(StorageError::Damaged { .. }))
+    }
+
+    /// Returns whether the disk or its contents are at fault, rather than the installation.
+    pub fn is_disk_fault(&self) -> bool {
+        self.storage()
+            .is_some_and(|it| !matches!(it, StorageError::TooNew { .. } | StorageError::InUse { .. }))
+    }
+
+    fn storage(&self) -> Option<&StorageError> {
+        match self {
+            Self::Storage(error) | Self::Driver(driver::StartError::Storage(error)) => Some(error),
+            _ => None,
+        }
+    }
+}
+
 /// A running manager.
 #[derive(Debug)]
 pub struct Manager {

@@ -66,6 +66,14 @@ pub(crate) fn local_address(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listen.port())
 }
 
+/// Returns whether a failed bind is worth retrying. Any user can occupy a port, and a VPN may add its address late.
+pub(crate) fn may_become_bindable(error: &std::io::Error) -> bool {
+    matches!(
+        error.kind(),
+        std::io::ErrorKind::AddrInUse | std::io::ErrorKind::AddrNotAvailable
+    )
+}
+
 /// Returns the source address that this host would use to reach `to`.
 pub(crate) fn source_for(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = match to {

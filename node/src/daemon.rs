@@ -176,9 +176,9 @@ async fn listen_for_metrics(address: Option<SocketAddr>) -> Result<Option<TcpLis
     };
     match TcpListener::bind(address).await {
         Ok(listener) => Ok(Some(listener)),
-        // Any local user can occupy the port, so this is not fatal. `metrics::serve` retries the bind.
-        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            tracing::error!(%address, "the metrics port is in use; retrying in the background");
+        // `metrics::serve` retries the bind.
+        Err(error) if crate::address::may_become_bindable(&error) => {
+            tracing::error!(%address, %error, "cannot listen for metrics requests; retrying in the background");
             Ok(None)
         }
         Err(source) => Err(DaemonError::Metrics { address, source }),

@@ -79,13 +79,14 @@ pub enum IdentityError {
     )]
     Newer { path: PathBuf, found: u32 },
     #[error(
-        "{path} is missing although node.json marks this node as a member: restore it, or remove the \
-         state directory and join again"
+        "{path} is missing although node.json marks this node as a member: restore it, or move the folders \
+         node, raft and worker out of the state directory and join again, which keeps the volumes"
     )]
     Missing { path: PathBuf },
     #[error(
         "key.pem, cert.pem and ca.pem in {dir} are damaged or do not match: restore them from a \
-         backup, or remove the state directory and join again"
+         backup, or move the folders node, raft and worker out of the state directory and join again, \
+         which keeps the volumes"
     )]
     Damaged {
         dir: PathBuf,
@@ -94,8 +95,8 @@ pub enum IdentityError {
     },
     #[error(
         "{dir} was copied from elsewhere, and two nodes with one identity would run the same tasks: if \
-         the original node is permanently gone, remove {home} and restart; otherwise remove the state \
-         directory here and join again"
+         the original node is permanently gone, remove {home} and restart; otherwise move the folders \
+         node, raft and worker out of this state directory and join again"
     )]
     Copied { dir: PathBuf, home: PathBuf },
     #[error("{}", crate::router::LOCKED)]

@@ -14,6 +14,7 @@ mod local_manager;
 mod manager;
 mod reconnect;
 mod rejoin;
+mod repair;
 mod restore;
 mod role_manager;
 mod start;
@@ -299,15 +300,21 @@ impl Roles {
         let membership = &identity.membership;
         let listener = match membership.role {
             Role::Manager => match self.manager_host().listen(membership).await {
-                // Any user can occupy the port. The worker starts anyway, and the manager is retried.
-                Err(RolesError::Listen { source, .. }) if source.kind() == std::io::ErrorKind::AddrInUse => {
+                // The worker starts anyway, and the manager is retried.
+                Err(RolesError::Listen { source, .. }) if crate::address::may_become_bindable(&source) => {
                     None
                 }
                 bound => Some(bound?),
             },
             Role::Worker => None,
         };
-        self.start(identity, listener).await
+        match Box::pin(self.start(identity.clone(), listener)).await {
+            // The role manager starts the manager again, and reports or repairs the fault.
+            Err(RolesError::Manager(error)) if error.is_disk_fault() => {
+                Box::pin(self.start(identity, None)).await
+            }
+            started => started,
+        }
     }
 
     /// Creates a cluster with this node as its first manager. It takes the place of an implicit cluster.

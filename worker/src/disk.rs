@@ -52,6 +52,20 @@ pub enum DiskError {
     Closed,
 }
 
+impl DiskError {
+    /// Returns whether the database's contents are damaged, so that opening it again cannot help.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Entry { .. }
+                | Self::Open {
+                    source: sled::Error::Corruption { .. } | sled::Error::ReportableBug(_),
+                    ..
+                }
+        )
+    }
+}
+
 /// The state that was read from disk.
 #[derive(Debug, Default)]
 pub struct StoredState {

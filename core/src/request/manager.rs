@@ -66,7 +66,7 @@ fn check_raft_id_free(view: &StoreView, id: &NodeId, raft_id: u64) -> PlanResult
              copy of that node's"
         ),
     )
-    .with_hint("remove the state directory here, and join again"))
+    .with_hint("run `shoal cluster leave --force` here, and join again"))
 }
 
 /// Rejects an address that another manager has. An empty address never conflicts.

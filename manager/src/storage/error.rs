@@ -49,6 +49,18 @@ impl StorageError {
 
     pub(super) fn log(path: &Path, source: impl Into<redb::Error>) -> Self {
         match source.into() {
+            // redb reports a wrong header or a truncated file this way.
+            redb::Error::Io(source)
+                if matches!(
+                    source.kind(),
+                    io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+                ) =>
+            {
+                Self::Damaged {
+                    path: path.to_owned(),
+                    reason: source.to_string(),
+                }
+            }
             redb::Error::Io(source) => Self::io("write", path, source),
             redb::Error::Corrupted(reason) => Self::Damaged {
                 path: path.to_owned(),

@@ -188,7 +188,13 @@ impl RoleManager {
     }
 
     async fn start_manager(&mut self) {
-        match self.try_start_manager().await {
+        let mut started = self.try_start_manager().await;
+        if matches!(&started, Err(RolesError::Manager(error)) if error.is_damage())
+            && self.discard_damaged_log().await.is_ok()
+        {
+            started = self.try_start_manager().await;
+        }
+        match started {
             Ok(mut manager) => {
                 manager.failures = self.manager.failures();
                 self.managers

@@ -180,7 +180,20 @@ impl Roles {
             start_reported: Arc::clone(&self.start_reported),
         };
         let dial: Arc<dyn Dial> = Arc::new(managers);
-        Ok(Worker::start(config, self.runtime.clone(), dial).await?)
+        let start = || {
+            Box::pin(Worker::start(
+                config.clone(),
+                self.runtime.clone(),
+                Arc::clone(&dial),
+            ))
+        };
+        match start().await {
+            Err(shoal_worker::WorkerError::Disk(error)) if error.is_damage() => {
+                self.discard_damaged_assignments().await?;
+                Ok(start().await?)
+            }
+            started => Ok(started?),
+        }
     }
 }
 

@@ -85,7 +85,7 @@ impl Roles {
             .await
             .map_err(RolesError::Network)?;
         self.manager_host().retire().map_err(RolesError::Remove)?;
-        for name in ["worker", "raft.retired", "node"] {
+        for name in ["worker", "worker.damaged", "raft.retired", "raft.damaged", "node"] {
             remove_dir_if_exists(&self.config.state(name)).map_err(RolesError::Remove)?;
         }
         for name in ["worker", "node"] {
