@@ -21,6 +21,9 @@ const MAX_SLEEP: Duration = Duration::from_secs(5);
 /// the request.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// A certificate that begins further in the future than this was signed under a wrong clock, or this clock is wrong.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
+
 /// A failure to renew the certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
@@ -63,7 +66,7 @@ pub(crate) async fn renew(
 ) -> Result<Renewed, RenewalError> {
     let key = NewKey::from_existing(&identity.credentials.key_pem)?;
     let call = async {
-        if has_expired(identity) {
+        if has_expired(identity) || is_premature(identity) {
             return readmit(identity, managers, local, key.csr_pem.clone()).await;
         }
         let mut client = CaClient::new(managers.connect().await?.channel);
@@ -88,7 +91,7 @@ pub(crate) async fn renew(
     })
 }
 
-/// Renews an expired certificate. Managers reject connections that present one, so the node proves its
+/// Renews a certificate outside its validity period. Managers reject connections that present one, so the node proves its
 /// identity by signing the request with the same key.
 async fn readmit(
     identity: &Identity,
@@ -120,6 +123,19 @@ async fn readmit(
 pub(crate) fn has_expired(identity: &Identity) -> bool {
     let validity = identity.credentials.validity();
     validity.is_ok_and(|validity| validity.not_after.0 <= now())
+}
+
+fn is_premature(identity: &Identity) -> bool {
+    let validity = identity.credentials.validity();
+    validity.is_ok_and(|it| it.not_before.since(shoal_core::model::WallTime(now())) > MAX_CLOCK_SKEW)
+}
+
+/// Waits until `earliest`, and then until the certificate is not valid yet, as after the correction of a clock.
+pub(crate) async fn wait_until_premature(identity: &Identity, earliest: tokio::time::Instant) {
+    tokio::time::sleep_until(earliest).await;
+    while !is_premature(identity) {
+        tokio::time::sleep(MAX_SLEEP).await;
+    }
 }
 
 /// Returns the time at which to renew the certificate, in nanoseconds since the Unix epoch.

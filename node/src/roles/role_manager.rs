@@ -14,7 +14,7 @@ use crate::identity::{Identity, Membership};
 use crate::interfaces::Interfaces;
 use crate::key_file::UnlockKey;
 use crate::location::{Location, record_interfaces};
-use crate::renewal::{Renewed, has_expired, now, renew, renewal_due, wait_until};
+use crate::renewal::{Renewed, has_expired, now, renew, renewal_due, wait_until, wait_until_premature};
 use crate::router::ManagerRoute;
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
@@ -92,6 +92,8 @@ impl RoleManager {
     /// Runs until `stop` is cancelled. The manager has stopped when this returns.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let mut renew_at = renewal_due(&self.identity);
+        // If this clock is the wrong one, a renewal does not help, so such renewals are spaced out.
+        let mut recheck_at = Instant::now();
         if self.record_interfaces() {
             self.save_managers();
         }
@@ -108,6 +110,10 @@ impl RoleManager {
                 () = stop.cancelled() => break,
                 Ok(()) = self.remote_membership.changed() => Input::MembershipChanged,
                 () = wait_until(renew_at) => Input::RenewalDue,
+                () = wait_until_premature(&self.identity, recheck_at) => {
+                    recheck_at = Instant::now() + RENEW_RETRY_DELAY;
+                    Input::RenewalDue
+                }
                 () = sleep_until(self.save_at.unwrap_or_else(Instant::now)), if self.save_at.is_some() => Input::RetrySave,
                 key = self.key_lock.changed(handle) => Input::UnlockKey(key),
                 input = next_manager_event(&mut self.manager, &self.identity, &self.live) => input,
