@@ -363,6 +363,19 @@ impl Request {
                 }
         )
     }
+
+    /// Returns whether the request only removes tasks, whose files may be what has filled a disk.
+    pub fn frees_space(&self) -> bool {
+        match self {
+            Self::RemoveService { .. } | Self::RemoveStack { .. } => true,
+            Self::ChangeContainer { change, .. } => {
+                matches!(change, ContainerChange::Stop(_) | ContainerChange::Remove { .. })
+            }
+            Self::ScaleServices { scales } => scales.iter().all(|(_, replicas)| *replicas == 0),
+            Self::AsNode { request, .. } | Self::AsUser { request, .. } => request.frees_space(),
+            _ => false,
+        }
+    }
 }
 
 /// Validates a request and returns its changes and response. On error there are no changes.

@@ -131,6 +131,7 @@ pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<Drive
         leader,
         space,
         full: None,
+        cleanup_until: None,
         published: machine.applied(),
         metrics: metrics.clone(),
         machine,
@@ -163,6 +164,8 @@ struct Driver {
     space: DiskSpace,
     /// The disk-full error message, if the disk is full. Writes are rejected with it.
     full: Option<String>,
+    /// Until when the log's reserved space is used to carry out a removal on a full disk.
+    cleanup_until: Option<Instant>,
     /// The index of the state that readers see.
     published: u64,
     metrics: ManagerMetrics,
@@ -243,15 +246,34 @@ impl Driver {
     /// Detects a full disk before a write fails, so that another manager can take over in time.
     fn check_space(&mut self) -> Option<DriverExit> {
         match self.space.check() {
-            Err(error) => self.mark_disk_full(&error),
+            Err(error) if !self.is_cleaning_up() => self.mark_disk_full(&error),
             // There is space again. If the writer is still retrying a batch, `DiskEvent::Written` clears
             // `full` instead.
-            Ok(()) if self.full.is_some() && !self.disk.is_waiting_for_space() => {
+            _ if self.full.is_some() && !self.disk.is_waiting_for_space() => {
                 self.full = None;
                 self.step(Input::Disk { full: false })
             }
-            Ok(()) => None,
+            Ok(()) | Err(_) => None,
         }
+    }
+
+    /// Lets a removal through although the disk is full, and rejects other requests while it is carried out.
+    fn admit(&mut self, request: &shoal_core::request::Request) -> Result<(), WriteError> {
+        /// Long enough for the tasks of a stack to stop one after another.
+        const CLEANUP_TIME: Duration = Duration::from_secs(60);
+        if request.frees_space() && self.space.check().is_err() {
+            self.cleanup_until = Some(Instant::now() + CLEANUP_TIME);
+        } else if self.is_cleaning_up() {
+            self.space
+                .check()
+                .map_err(|error| WriteError::DiskFull(error.to_string()))?;
+            self.cleanup_until = None;
+        }
+        Ok(())
+    }
+
+    fn is_cleaning_up(&self) -> bool {
+        self.cleanup_until.is_some_and(|until| Instant::now() < until)
     }
 
     fn mark_disk_full(&mut self, error: &StorageError) -> Option<DriverExit> {

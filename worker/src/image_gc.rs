@@ -12,9 +12,11 @@ use shoal_core::error_chain;
 use shoal_core::model::NodeProblem;
 use shoal_images::image::{Digest, ImageUsage};
 use std::collections::BTreeSet;
+use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 /// Interval between disk usage checks. A fast registry can fill a gigabyte or two in that time.
@@ -78,6 +80,37 @@ fn removable(images: &[ImageUsage], before: SystemTime) -> Vec<(Digest, SystemTi
     found.map(|(used, digest)| (digest.clone(), used)).collect()
 }
 
+/// Requests a collection below the high threshold, for an image that does not fit. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RoomRequests {
+    wanted: Arc<Notify>,
+    done: Arc<Notify>,
+}
+
+impl RoomRequests {
+    /// Runs `fetch`. If the disk fills up, removes all unused images and runs it once more.
+    pub(crate) async fn with_room<T, E: Error + 'static, F: Future<Output = Result<T, E>>>(
+        &self,
+        fetch: impl Fn() -> F,
+    ) -> Result<T, E> {
+        match fetch().await {
+            Err(error) if is_disk_full(&error) => {}
+            result => return result,
+        }
+        let done = self.done.notified();
+        self.wanted.notify_one();
+        done.await;
+        fetch().await
+    }
+}
+
+fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
+    error
+        .downcast_ref::<io::Error>()
+        .is_some_and(|it| it.kind() == io::ErrorKind::StorageFull)
+        || error.source().is_some_and(is_disk_full)
+}
+
 /// Publishes the disk's current problem, if any.
 pub(crate) type DiskProblemSender = watch::Sender<Option<NodeProblem>>;
 
@@ -87,6 +120,7 @@ pub(crate) async fn run_image_gc(
     (board, needs): (Arc<Board>, ClusterNeeds),
     limits: ImageLimits,
     reported: DiskProblemSender,
+    requests: RoomRequests,
 ) {
     let mut check = interval(CHECK_INTERVAL);
     check.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -94,7 +128,17 @@ pub(crate) async fn run_image_gc(
     check.tick().await;
     let mut not_before = Instant::now();
     loop {
-        check.tick().await;
+        tokio::select! {
+            _ = check.tick() => {}
+            () = requests.wanted.notified() => {
+                if limits.high < 100
+                    && let Err(error) = collect(&runtime, &board, &needs, ImageLimits { low: 0, ..limits }).await
+                {
+                    tracing::warn!(error, "cannot remove unused images to make room for another");
+                }
+                requests.done.notify_waiters();
+            }
+        }
         match disk_too_full(&runtime, limits) {
             Ok(false) => {
                 reported.send_if_modified(|reported| reported.take().is_some());

@@ -156,7 +156,8 @@ impl NodeRuntime {
                 && tokio::time::timeout(TAG_TIMEOUT, is_registry_tag()).await == Ok(true)
         } else {
             let pinned = reference.with_digest(parsed.clone());
-            let fetched = self.others.fetch(images, (&pinned, &parsed), progress).await;
+            let fetch = || self.others.fetch(images, (&pinned, &parsed), progress);
+            let fetched = self.storage.room.with_room(fetch).await;
             let is_pulled = fetched.map_err(|error| {
                 Failure::new(format!(
                     "image {image} ({digest}) is neither on this node nor on another one that answers, and could not be pulled: {}",

@@ -9,7 +9,7 @@ use crate::disk::StoredState;
 use crate::docker_socket::DockerSocket;
 use crate::host_paths::{self, HostPaths};
 use crate::image_fetch::ImageFetcher;
-use crate::image_gc::{ImageLimits, run_image_gc};
+use crate::image_gc::{ImageLimits, RoomRequests, run_image_gc};
 use crate::image_server::ImageServer;
 use crate::ledger::DataLedger;
 use crate::local::DataJobs;
@@ -34,6 +34,7 @@ pub(crate) struct Storage {
     pub(crate) image_server: ImageServer,
     pub(crate) needs: ClusterNeeds,
     pub(crate) data_jobs: DataJobs,
+    pub(crate) room: RoomRequests,
 }
 
 impl Storage {
@@ -60,6 +61,7 @@ impl Storage {
             image_fetcher: fetcher.clone(),
             needs: ClusterNeeds::new(Arc::clone(dial), runtime.images().clone()),
             data_jobs: DataJobs::default(),
+            room: RoomRequests::default(),
             image_server: ImageServer::new(runtime.images().clone(), config.peers.clone()),
             project_files: ProjectFiles::new(runtime.images().clone(), fetcher, config.facts.role.clone()),
         })
@@ -85,7 +87,7 @@ impl Storage {
             .clone()
             .maintain(Arc::clone(board), self.needs.clone());
         let needs = (Arc::clone(board), self.needs.clone());
-        let space = run_image_gc(runtime.clone(), needs, limits, report);
+        let space = run_image_gc(runtime.clone(), needs, limits, report, self.room.clone());
         let adoption = crate::volumes::record_running(runtime, stored);
         let expiry = crate::volumes::remove_expired(runtime.clone());
         let all = async move {

@@ -137,6 +137,10 @@ impl Driver {
     fn accept(&mut self, command: Command) -> Option<Input> {
         match command {
             Command::Propose { request, id, reply } => {
+                if let Err(error) = self.admit(&request) {
+                    drop(reply.send(Err(error)));
+                    return None;
+                }
                 let token = self.await_reply(reply);
                 crate::crash::reached("manager.write.1-asked");
                 Some(Input::Propose { token, request, id })

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 /// replaces.
 const NEEDED_BYTES: u64 = 12 << 20;
 
+/// The space that the log owns beyond its end, for removals on a full disk.
+const RESERVED_BYTES: u64 = 2 << 20;
+
 /// Checks the free space of the file system that holds a directory.
 #[derive(Clone, Debug)]
 pub struct DiskSpace {
@@ -33,6 +36,19 @@ impl DiskSpace {
             Some(_) | None => Ok(()),
         }
     }
+}
+
+/// Allocates the holes of the log file and some space after its end, so that no container can take that space.
+pub(super) fn reserve(log: &Path) -> std::io::Result<()> {
+    use std::os::unix::fs::MetadataExt as _;
+    let metadata = log.metadata()?;
+    let wanted = metadata.len() + RESERVED_BYTES;
+    let missing = wanted.saturating_sub(metadata.blocks() * 512);
+    if missing > RESERVED_BYTES / 2 && free_bytes(log) > Some(missing + NEEDED_BYTES) {
+        let file = std::fs::File::options().write(true).open(log)?;
+        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, wanted)?;
+    }
+    Ok(())
 }
 
 /// Returns the error for a write that failed for lack of space.

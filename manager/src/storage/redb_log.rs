@@ -115,6 +115,8 @@ impl RedbLog {
         if written.is_err() {
             self.database = None;
         }
+        // Not every file system can allocate in advance.
+        drop(super::disk_space::reserve(&self.path));
         written
     }
 
