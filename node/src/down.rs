@@ -8,6 +8,7 @@ use crate::docker_api;
 use futures::{StreamExt, stream};
 use shoal_agent_runtime::{ContainerState, ContainerStatus, OpenError, RemoveError, Runtime, Signal};
 use shoal_worker::docker_socket::DockerSocket;
+use shoal_worker::stop_hooks::StopHooks;
 use shoal_worker::stop_order;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -55,7 +56,7 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     let dirs = NodeDirs::acquire(config)?;
     let runtime = dirs.open_runtime(config).await?;
     shoal_worker::proxy::kill_all(&config.run_dir).await;
-    remove_containers(&runtime).await?;
+    remove_with_hooks(&runtime, &StopHooks::load(&config.state("worker"))).await?;
     if purge {
         // Remove the volumes through the runtime before deleting the state directory. A volume may have
         // external data mounted into it, which must not be deleted: `remove` unmounts it first, or fails.
@@ -79,9 +80,13 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
 /// Stops and removes every container of this node, using its stop signal and grace period. Dependents are
 /// stopped before their dependencies.
 pub(crate) async fn remove_containers(runtime: &Runtime) -> Result<(), DownError> {
+    remove_with_hooks(runtime, &StopHooks::default()).await
+}
+
+async fn remove_with_hooks(runtime: &Runtime, hooks: &StopHooks) -> Result<(), DownError> {
     let mut failures = Vec::new();
     for group in stop_order::groups(runtime.list().await?) {
-        let removals = stream::iter(group).map(|status| stop_and_remove(runtime, status));
+        let removals = stream::iter(group).map(|status| stop_and_remove(runtime, hooks, status));
         let results: Vec<_> = removals.buffer_unordered(STOP_CONCURRENCY).collect().await;
         failures.extend(results.into_iter().filter_map(Result::err));
     }
@@ -93,11 +98,21 @@ pub(crate) async fn remove_containers(runtime: &Runtime) -> Result<(), DownError
     Ok(())
 }
 
-async fn stop_and_remove(runtime: &Runtime, status: ContainerStatus) -> Result<(), RemoveError> {
+async fn stop_and_remove(
+    runtime: &Runtime,
+    hooks: &StopHooks,
+    status: ContainerStatus,
+) -> Result<(), RemoveError> {
     let (signal, grace) = stop_settings(&status);
-    if status.state == ContainerState::Running && runtime.kill(&status.id, signal).await.is_ok() {
-        // The result does not matter: `remove` kills a container that is still running.
-        drop(tokio::time::timeout(grace, runtime.wait(&status.id)).await);
+    if status.state == ContainerState::Running {
+        // The hooks and the process share the grace period. `remove` kills a container that is still running.
+        let started = std::time::Instant::now();
+        let _elapsed = tokio::time::timeout(grace, hooks.run(runtime, &status.id)).await;
+        if runtime.kill(&status.id, signal).await.is_ok() {
+            drop(
+                tokio::time::timeout(grace.saturating_sub(started.elapsed()), runtime.wait(&status.id)).await,
+            );
+        }
     }
     runtime.remove(&status.id).await
 }

@@ -38,6 +38,7 @@ mod pull_progress;
 pub mod reconcile;
 pub mod runtime;
 mod session;
+pub mod stop_hooks;
 pub mod stop_order;
 mod storage;
 mod streams;
