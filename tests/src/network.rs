@@ -18,6 +18,20 @@ pub const WEB: [&str; 3] = [
 pub const ECHO: [&str; 6] = ["nc", "-ll", "-p", "7", "-e", "cat"];
 
 impl Host {
+    /// Drops the UDP packets that arrive from other machines, until `allow_udp`.
+    pub fn drop_udp(&self) -> Result<()> {
+        let chain = "type filter hook input priority -400 ; iifname != lo meta l4proto udp drop ;";
+        self.run(
+            "nft",
+            &format!("add table inet no_udp {{ chain input {{ {chain} }} ; }}"),
+        )
+        .map(drop)
+    }
+
+    pub fn allow_udp(&self) -> Result<()> {
+        self.run("nft", "delete table inet no_udp").map(drop)
+    }
+
     /// Runs a program on the host, which must succeed.
     pub fn run(&self, program: &str, args: &str) -> Result<String> {
         let output = self.output(program, &args.split_whitespace().collect::<Vec<_>>())?;

@@ -2,6 +2,8 @@
 
 #[path = "volume_operations/groups.rs"]
 mod groups;
+#[path = "volume_operations/health.rs"]
+mod health;
 #[path = "volume_operations/histories.rs"]
 mod histories;
 

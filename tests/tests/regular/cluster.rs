@@ -2,6 +2,7 @@
 //!
 //! Each module covers one aspect of cluster operation.
 
+mod alerts;
 mod autolock;
 mod certificates;
 mod churn;
@@ -13,6 +14,7 @@ mod encrypted;
 mod examples;
 mod faults;
 mod growth;
+mod health;
 mod host_users;
 mod identity;
 mod image_sources;

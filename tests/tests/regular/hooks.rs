@@ -159,3 +159,30 @@ fn only_interrupted_hooks_rerun_after_daemon_restart() -> Result<()> {
     fixture.wait_log("begin\nbegin\nend\nlast\nstopped\n")?;
     fixture.host.finish()
 }
+
+#[test]
+fn pre_stop_runs_when_the_machine_shuts_down() -> Result<()> {
+    let mut fixture = Fixture::new("shutdown")?;
+    fixture.deploy(
+        &[],
+        PROGRAM,
+        "    pre_stop: [{command: [sh, -c, 'echo saved >> /shared/log']}]\n",
+    )?;
+    fixture.host.kill_daemon()?;
+    let host = &fixture.host;
+    let mut down = host.command(shoal_tests::dist().join("dev/shoald"));
+    let output = down
+        .arg("--state-dir")
+        .arg(host.state_dir())
+        .arg("--run-dir")
+        .arg(host.run_dir())
+        .arg("down")
+        .output()?;
+    ensure!(
+        fixture.log() == "saved\nstopped\n",
+        "{}: {output:?}",
+        fixture.log()
+    );
+    fixture.host.start_daemon()?;
+    fixture.host.finish()
+}

@@ -11,7 +11,7 @@ use shoal_core::{
 };
 
 /// Deploys the stack `s`. Each service is written as `NAME [KEY=VALUE]...`.
-fn deploy(world: &mut World, services: &[&str]) -> Result<Response, Rejection> {
+pub(super) fn deploy(world: &mut World, services: &[&str]) -> Result<Response, Rejection> {
     let services = services.iter().map(|line| {
         let words: Vec<_> = line.split(' ').collect();
         let mut spec = world::service(words[0], Mode::Replicated { replicas: 1 });
@@ -67,7 +67,7 @@ fn deploy(world: &mut World, services: &[&str]) -> Result<Response, Rejection> {
     Ok(response)
 }
 
-fn calm(world: &mut World) {
+pub(super) fn calm(world: &mut World) {
     for _ in 0..4 {
         world.pass(Duration::from_secs(10));
         world.run_workers();
@@ -75,7 +75,7 @@ fn calm(world: &mut World) {
 }
 
 /// Returns the host names of the service's running tasks.
-fn hosts(world: &World, name: &str) -> Vec<String> {
+pub(super) fn hosts(world: &World, name: &str) -> Vec<String> {
     let view = world.view();
     let tasks = view.tasks_of_service(&view.service_by_name(name).unwrap().id);
     let running =
@@ -85,7 +85,7 @@ fn hosts(world: &World, name: &str) -> Vec<String> {
 }
 
 /// Starts the services on n1, and then adds n2.
-fn on_first_node(services: &[&str]) -> (World, NodeId, NodeId) {
+pub(super) fn on_first_node(services: &[&str]) -> (World, NodeId, NodeId) {
     let mut world = World::new(1);
     let one = add_node(&mut world, "n1");
     deploy(&mut world, services).unwrap();

@@ -100,3 +100,26 @@ fn join_fails_with_clock_skew() -> Result<()> {
     }
     finish(hosts)
 }
+
+#[test]
+fn a_manager_recovers_from_a_clock_that_ran_ahead() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster_with_clocks(&lan, &["one"], &[])?;
+    for (renewals, clock) in [(1, "+365d"), (2, "+0")] {
+        hosts[0].set_clock(clock)?;
+        until("the certificate to be replaced", WAIT_TIMEOUT, || {
+            ensure!(
+                hosts[0]
+                    .daemon_log()
+                    .matches("the certificate was renewed")
+                    .count()
+                    >= renewals
+            );
+            Ok(())
+        })?;
+    }
+    let two = lan.host("two")?;
+    super::join(&two, &hosts[0], "worker")?;
+    two.finish()?;
+    finish(hosts)
+}

@@ -113,6 +113,7 @@ impl<'a> Operator<'a> {
             Action::Reboot => self.reboot(&[self.node_of(service)?]),
             Action::RebootAll => self.reboot(&self.testbed.powered()),
             Action::PowerOff => self.power_off(service),
+            Action::CutDataPath => self.cut_data_path(service),
             Action::Repair => self.repair(),
         }
     }
@@ -388,6 +389,34 @@ impl<'a> Operator<'a> {
         self.testbed.hosts[node].power_off()?;
         self.testbed.off = Some(node);
         self.wait_for_nodes()?;
+        Ok(Outcome::done())
+    }
+
+    /// Drops a node's UDP until `status` names the cause, and waits for the node to recover.
+    fn cut_data_path(&mut self, service: &str) -> Result<Outcome> {
+        self.repair()?;
+        let node = self.node_of(service)?;
+        let (host, name) = (&self.testbed.hosts[node], NODES[node]);
+        self.testbed.note(&format!("drop UDP on {name}"));
+        host.drop_udp()?;
+        until("status to name the fault", RECOVERY_TIMEOUT, || {
+            let status = String::from_utf8(self.testbed.hosts[0].shoal_output(&["status"])?.stdout)?;
+            ensure!(
+                status.contains(&format!("node {name}: data-path-dead")),
+                "{status}"
+            );
+            Ok(())
+        })?;
+        host.allow_udp()?;
+        until("the nodes to be healthy", RECOVERY_TIMEOUT, || {
+            let rows = self.testbed.list("node ls")?;
+            ensure!(
+                rows.iter()
+                    .all(|it| text(it, "Conditions").is_empty() && !text(it, "Network").contains("blocked")),
+                "{rows:?}"
+            );
+            Ok(())
+        })?;
         Ok(Outcome::done())
     }
 

@@ -40,6 +40,8 @@ pub(super) enum Action {
     Reboot,
     RebootAll,
     PowerOff,
+    /// Drops a node's UDP traffic for a while.
+    CutDataPath,
     /// Powers on and activates all nodes.
     Repair,
 }
@@ -74,7 +76,7 @@ enum Target {
 }
 
 /// Each action with its name in a script, its target and its relative frequency.
-const ACTIONS: [(Action, &str, Target, usize); 27] = [
+const ACTIONS: [(Action, &str, Target, usize); 28] = [
     (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
     (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
     (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
@@ -126,6 +128,7 @@ const ACTIONS: [(Action, &str, Target, usize); 27] = [
     (Action::Reboot, "reboot", Target::Any, 3),
     (Action::RebootAll, "reboot-all", Target::Nothing, 1),
     (Action::PowerOff, "power-off", Target::Any, 3),
+    (Action::CutDataPath, "cut-data-path", Target::Any, 0),
     (Action::Repair, "repair", Target::Nothing, 0),
 ];
 
@@ -186,8 +189,14 @@ pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<
         if matches!(action, Action::Restore(_)) && !backed_up.contains(service) {
             action = Action::Backup("pause");
         }
+        // It takes most of a minute, so it replaces only the reboots in the second half of a long round.
+        if action == Action::Reboot && steps.len() >= super::STEPS / 2 {
+            action = Action::CutDataPath;
+        }
         let is_operator = match action {
-            Action::Reboot | Action::RebootAll | Action::PowerOff | Action::Repair => false,
+            Action::Reboot | Action::RebootAll | Action::PowerOff | Action::CutDataPath | Action::Repair => {
+                false
+            }
             _ if action.needs_admin() => dice.roll(10) == 0,
             _ => dice.roll(2) == 0,
         };
