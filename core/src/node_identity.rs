@@ -9,6 +9,9 @@ use crate::{
     store::StoreView,
 };
 
+/// Begins the refusal of a machine that was cloned from a running node.
+pub const CLONED: &str = "this machine is a clone";
+
 /// Rejects a node's session if another node has its address. Also rejects it if another node has its host
 /// name and it has no previous name to fall back on.
 ///

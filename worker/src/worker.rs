@@ -21,7 +21,7 @@ use crate::pauses::PausedContainers;
 use crate::payloads::PayloadCache;
 use crate::proxy;
 use crate::runtime::TaskRuntime;
-use crate::session::{self, Contact, LeaveState, SessionContext, keep_open};
+use crate::session::{self, Contact, LeaveState, SessionContext, cloned::keep_open_unless_cloned};
 use crate::storage::{DiskMaintenance, Storage};
 use crate::streams::Streams;
 use crate::supervisor::{Supervisor, SupervisorConfig};
@@ -218,7 +218,11 @@ impl Worker {
             identity: NodeIdentity(description),
             membership: member,
             leaving,
-            session: session::thread::spawn(keep_open(session_context, link)),
+            session: session::thread::spawn(keep_open_unless_cloned(
+                session_context,
+                link,
+                config.state_dir.join("cloned"),
+            )),
             supervisor: tokio::spawn(supervisor.run(inbox)),
             _background: [
                 describing,

@@ -116,7 +116,14 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         LogsService::new(handle(), broker.clone()),
         ExecService::new(handle(), broker.clone()),
     );
-    let dispatcher = DispatcherService::new(handle(), broker.clone(), caller_node, deps.roster, streaming);
+    let dispatcher = DispatcherService::new(
+        handle(),
+        broker.clone(),
+        components.nodes.clone(),
+        caller_node,
+        deps.roster,
+        streaming,
+    );
     let raft = RaftService {
         cluster: components.cluster.clone(),
         handle: handle(),

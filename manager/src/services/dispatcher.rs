@@ -12,6 +12,7 @@ pub(crate) use roster::sync_roster;
 
 use crate::{
     driver::{DriverHandle, LeaderState, SessionFeed, SessionMessage, WriteError},
+    routing::NodeRouter,
     streams::{CallerNode, StreamBroker},
 };
 use admission::{AdmittedSession, admit, check_identity, parse_description};
@@ -56,6 +57,7 @@ const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct DispatcherService {
     handle: DriverHandle,
     broker: StreamBroker,
+    nodes: NodeRouter,
     caller: CallerNode,
     roster: watch::Receiver<()>,
     openings: OpeningQueue,
@@ -66,6 +68,7 @@ impl DispatcherService {
     pub(crate) fn new(
         handle: DriverHandle,
         broker: StreamBroker,
+        nodes: NodeRouter,
         caller: CallerNode,
         roster: watch::Receiver<()>,
         shutdown: CancellationToken,
@@ -73,6 +76,7 @@ impl DispatcherService {
         Self {
             handle,
             broker,
+            nodes,
             caller,
             roster,
             openings: OpeningQueue::default(),
@@ -96,7 +100,7 @@ impl Dispatcher for DispatcherService {
             description,
             resume_from,
             history_changed,
-        } = admit(&self.handle, &node, &mut up).await?;
+        } = admit(&self.handle, &self.nodes, &node, &mut up).await?;
         let (hostname, address) = (description.hostname.clone(), description.address.clone());
         let feed = self
             .handle

@@ -5,7 +5,7 @@
 //! is behind the node, or has different entries at the same index, the managers were restored from a backup,
 //! and the node gets all its assignments again.
 
-use crate::{driver::DriverHandle, services::read_error_status};
+use crate::{driver::DriverHandle, routing::NodeRouter, services::read_error_status};
 use shoal_api::{
     convert::{Details, Malformed, status},
     limits::MIN_API_VERSION,
@@ -13,12 +13,15 @@ use shoal_api::{
 };
 use shoal_core::{
     dispatcher::Position,
-    model::{NodeDescription, NodeId},
+    model::{NodeDescription, NodeId, NodeState},
     node_identity,
     store::{ENTRY_VERSION, StoreView},
     validate,
 };
 use tonic::{Status, Streaming};
+
+/// The longest wait for the original of a suspected clone. A worker waits five seconds for its welcome.
+const CLONE_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// The first model version whose workers understand `Welcome.history_changed`.
 const MIN_VERSION_FOR_RESTORE: u32 = 12;
@@ -34,6 +37,7 @@ pub(super) struct AdmittedSession {
 /// Reads the node's first message and admits or rejects the session.
 pub(super) async fn admit(
     handle: &DriverHandle,
+    nodes: &NodeRouter,
     node: &NodeId,
     up: &mut Streaming<SessionUp>,
 ) -> Result<AdmittedSession, Status> {
@@ -65,6 +69,9 @@ pub(super) async fn admit(
             details.with_hint("it was removed: join again with a token"),
         ));
     }
+    if hello.membership.is_none() {
+        check_not_cloned(nodes, &view, node, &description.address).await?;
+    }
     check_identity(&view, node, &description.hostname, &description.address)
         .map_err(|reason| status(Details::new(ErrorCode::Conflict, reason)))?;
     let local_history = handle
@@ -78,6 +85,47 @@ pub(super) async fn admit(
         resume_from: resumes.then_some(held),
         history_changed,
     })
+}
+
+/// Rejects the first session of a daemon at a new address, if another daemon still answers for the node.
+async fn check_not_cloned(
+    nodes: &NodeRouter,
+    view: &StoreView,
+    id: &NodeId,
+    address: &str,
+) -> Result<(), Status> {
+    let ready = view.node(id).filter(|it| it.status.state == NodeState::Ready);
+    let Some(known) = ready
+        .and_then(|it| it.description.as_ref())
+        .filter(|it| it.address != address)
+    else {
+        return Ok(());
+    };
+    // A node that has merely moved must not miss its heartbeats meanwhile.
+    let limit = super::heartbeat_period(view).min(CLONE_PROBE_TIMEOUT);
+    let Ok(Ok(info)) = tokio::time::timeout(limit, nodes.client(id).info(v1::InfoRequest {})).await else {
+        nodes.disconnect(id);
+        return Ok(());
+    };
+    if info
+        .into_inner()
+        .description
+        .is_none_or(|it| it.address == address)
+    {
+        return Ok(());
+    }
+    tracing::warn!(
+        node = known.hostname,
+        address,
+        "refusing a clone of a running node"
+    );
+    let message = format!(
+        "{} of node {}, which runs at {}",
+        node_identity::CLONED,
+        known.hostname,
+        known.address
+    );
+    Err(status(Details::new(ErrorCode::Forbidden, message)))
 }
 
 /// Checks that the node's name and address are unique. The error combines reason and remedy, and `cluster

@@ -128,3 +128,28 @@ fn write_fails_over_when_leader_is_partitioned() -> Result<()> {
     ensure!(leader(&hosts[other])? != first, "{first} is still the leader");
     finish(hosts)
 }
+
+#[test]
+fn a_clone_never_takes_the_place_of_its_original() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &["two"])?;
+    hosts[0].shoal(&["cluster", "update", "--dispatcher-heartbeat", "3s"])?;
+    let mut clone = lan.host("three")?;
+    clone.kill_daemon()?;
+    let [from, to] = [&hosts[1], &clone].map(|host| host.external_path(&host.state_dir().join("node")));
+    for file in ["node.json", "key.pem", "cert.pem", "ca.pem"] {
+        std::fs::copy(from.join(file), to.join(file))?;
+    }
+    clone.spawn_daemon()?;
+    wait_output(&clone, "cluster info", "if this machine should replace it")?;
+    hosts[1].kill_daemon()?;
+    clone.kill_daemon()?;
+    clone.spawn_daemon()?;
+    wait_output(&clone, "cluster info", "a clone of node two")?;
+    hosts[1].start_daemon()?;
+    clone.shoal(&["cluster", "leave"])?;
+    super::join(&clone, &hosts[0], "worker")?;
+    super::wait_nodes(&hosts[0], 3)?;
+    hosts.push(clone);
+    finish(hosts)
+}
