@@ -72,6 +72,8 @@ pub(crate) enum Command {
     /// Send lasting problems to a webhook or by mail
     #[command(subcommand)]
     Alert(commands::alert::AlertCommand),
+    /// Collect versions, problems and the daemons' logs in a tar file
+    DebugBundle(commands::debug_bundle::DebugBundleArgs),
     /// Show who changed what, and which requests were refused
     Audit(commands::audit::AuditArgs),
     /// Open the cluster's dashboard in a browser

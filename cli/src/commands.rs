@@ -17,6 +17,7 @@ pub(crate) mod container;
 pub(crate) mod context;
 pub(crate) mod cp;
 pub(crate) mod dashboard;
+pub(crate) mod debug_bundle;
 pub(crate) mod dev;
 pub(crate) mod diff;
 pub(crate) mod events;
@@ -154,6 +155,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Job(command) => job::run(&client, command).await,
         Command::Status(list) => status::run(&client, list).await,
         Command::Alert(command) => alert::run(&client, command).await,
+        Command::DebugBundle(args) => debug_bundle::run(&client, args).await,
         Command::Route(command) => route::run(&client, command).await,
         Command::Token(command) => token::run(&client, command).await,
         Command::Audit(args) => audit::run(&client, args).await,

@@ -35,6 +35,7 @@ pub mod ports;
 mod project_files;
 pub mod proxy;
 mod pull_progress;
+pub mod recent_log;
 pub mod reconcile;
 pub mod runtime;
 mod session;

@@ -588,6 +588,10 @@ impl Local for LocalService {
         Ok(Response::new(v1::EventRecordResponse {}))
     }
 
+    async fn daemon_log(&self, _: Request<v1::DaemonLogRequest>) -> RpcResult<v1::DaemonLogResponse> {
+        Ok(Response::new(crate::recent_log::read()))
+    }
+
     async fn info(&self, _: Request<v1::InfoRequest>) -> RpcResult<v1::InfoResponse> {
         self.node_info().await.map(Response::new)
     }

@@ -49,7 +49,7 @@ pub(crate) async fn run(client: &Client, list: ListArgs) -> Result<()> {
     }
 }
 
-fn describe(problem: &v1::ClusterProblem) -> String {
+pub(super) fn describe(problem: &v1::ClusterProblem) -> String {
     let subject = format!("{} {}", problem.object, problem.name);
     let [subject, kind, cause, step] = [
         subject.trim_end(),

@@ -110,6 +110,13 @@ fn a_crash_loop_is_sent_once_and_its_end_by_the_next_leader() -> Result<()> {
         Ok(())
     })?;
 
+    let bundle = one.dir().join("bundle.tar");
+    one.shoal(&["debug-bundle", "-o", &bundle.to_string_lossy()])?;
+    let bundle = fs::read_to_string(bundle)?;
+    ensure!(
+        bundle.contains(title) && bundle.matches("starting shoald").count() == 3 && !bundle.contains("hush")
+    );
+
     one.shoal(&["service", "rm", "mailer"])?;
     let old = leader(one)?;
     named(&mut hosts, &old)?.restart_daemon()?;
