@@ -71,13 +71,24 @@ impl BlobStore {
 
     /// Creates a staging directory for one operation.
     pub(crate) fn stage(&self) -> Result<StageDir, DiskError> {
+        let stage = self.reserve_stage();
+        std::fs::create_dir(&stage.path).on("create", &stage.path)?;
+        Ok(stage)
+    }
+
+    /// Moves a file or directory aside, to be deleted when the result is dropped. Needs no free space.
+    pub(crate) fn discard(&self, path: &Path) -> Result<StageDir, DiskError> {
+        let stage = self.reserve_stage();
+        std::fs::rename(path, &stage.path).on("remove", path)?;
+        Ok(stage)
+    }
+
+    fn reserve_stage(&self) -> StageDir {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = self.tmp.join(number.to_string());
-        std::fs::create_dir(&path).on("create", &path)?;
-        Ok(StageDir {
-            path,
+        StageDir {
+            path: self.tmp.join(number.to_string()),
             next: AtomicU64::new(0),
-        })
+        }
     }
 
     pub(crate) fn path(&self, digest: &Digest) -> PathBuf {

@@ -390,7 +390,7 @@ fn create_snapshot(
     step("prepare.1-made");
     // If the directory exists, its lease is missing or damaged and no container runs in it. Discard it.
     if dir.exists() {
-        std::fs::rename(dir, store.content.stage()?.path()).on("remove", dir)?;
+        store.content.discard(dir)?;
     }
     std::fs::rename(staging_dir, dir).on("create", dir)?;
     step("prepare.2-visible");
@@ -437,8 +437,7 @@ fn release(store: &ImageStore, id: &str) -> Result<Option<StageDir>, SnapshotErr
         mounted.for_each(|mounted| store.mark_used(&mounted.image));
     }
     // One rename removes the files and the lease. After a crash, the leftovers are deleted at the next start.
-    let stage = store.content.stage()?;
-    std::fs::rename(&dir, stage.path()).on("remove", &dir)?;
+    let stage = store.content.discard(&dir)?;
     step("release.1-hidden");
     Ok(Some(stage))
 }

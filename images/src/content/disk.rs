@@ -16,6 +16,9 @@ pub enum DiskError {
         path: PathBuf,
         /// A description of the device, its mount point and its free space.
         disk: String,
+        /// The underlying error, by which callers recognise a full disk.
+        #[source]
+        source: io::Error,
     },
     /// Any other I/O error.
     #[error("cannot {action} {path}", path = path.display())]
@@ -40,6 +43,7 @@ impl DiskError {
                 action,
                 disk: describe_disk(&path),
                 path,
+                source,
             }
         } else {
             Self::Io { action, path, source }

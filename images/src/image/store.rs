@@ -130,20 +130,19 @@ impl ImageStore {
         let guard = self.commit_lock();
         let garbage = self.unreferenced()?;
         let has_garbage = !garbage.is_empty();
-        let stage = self.content.stage()?;
+        let mut discarded = Vec::new();
         // Rename before deleting, so that a crash cannot leave a partial layer under a valid name.
         for path in garbage {
-            let target = stage.unique_path();
-            match std::fs::rename(&path, &target) {
-                Err(source) if source.kind() == std::io::ErrorKind::NotFound => {}
-                result => result.on("remove", &path)?,
+            match self.content.discard(&path) {
+                Err(DiskError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {}
+                result => discarded.push(result?),
             }
         }
         if has_garbage {
             step("remove.3-hidden");
         }
         drop(guard);
-        drop(stage);
+        drop(discarded);
         Ok(())
     }
 
