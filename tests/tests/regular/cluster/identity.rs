@@ -149,7 +149,7 @@ fn a_clone_never_takes_the_place_of_its_original() -> Result<()> {
     hosts[1].start_daemon()?;
     clone.shoal(&["cluster", "leave"])?;
     super::join(&clone, &hosts[0], "worker")?;
-    super::wait_nodes(&hosts[0], 3)?;
+    wait_nodes(&hosts[0], 3)?;
     hosts.push(clone);
     finish(hosts)
 }
