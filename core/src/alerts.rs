@@ -5,7 +5,7 @@
 
 use crate::{
     model::Timestamp,
-    problems::{Problem, Subject},
+    problems::{Problem, Subject, redact},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,6 +48,8 @@ pub struct Notification {
     pub resolved: Vec<String>,
     /// The titles that the receiver knows afterwards.
     pub notified: BTreeSet<String>,
+    /// The number of problems that are not over, including those that are too recent to send.
+    pub open: usize,
 }
 
 impl ProblemTracker {
@@ -87,6 +89,7 @@ impl ProblemTracker {
         };
         let mut message = Notification {
             groups: BTreeMap::new(),
+            open: self.seen.len(),
             resolved: notified.iter().filter(is_over).cloned().collect(),
             notified: notified.iter().filter(|it| !is_over(it)).cloned().collect(),
         };
@@ -107,11 +110,10 @@ impl ProblemTracker {
                 message.notified.insert(title.clone());
                 for problem in &sighting.problems {
                     let origin = problem.origin.as_ref().unwrap_or(&problem.subject);
-                    message
-                        .groups
-                        .entry(origin.clone())
-                        .or_default()
-                        .push(problem.clone());
+                    message.groups.entry(origin.clone()).or_default().push(Problem {
+                        cause: redact(&problem.cause),
+                        ..problem.clone()
+                    });
                 }
             }
         }
@@ -152,6 +154,17 @@ mod tests {
             lead(&mut BTreeSet::new(), |second| down(second % 20 == 0)).len(),
             1
         );
+    }
+
+    #[test]
+    fn a_recovery_counts_unsent_problems_and_no_alert_has_a_health_checks_output() {
+        let problem = Subject::Service("db".to_owned()).has("crash-loop", "unhealthy: password", "");
+        let notified = &mut BTreeSet::from(["node n2: node-down".to_owned()]);
+        let [(30, recovery), (60, alert)] = &lead(notified, |_| vec![problem.clone()])[..] else {
+            panic!("expected two messages")
+        };
+        assert_eq!(recovery.open, 1);
+        assert_eq!(alert.groups[&problem.subject][0].cause, "unhealthy:[hidden]");
     }
 
     #[test]

@@ -6,8 +6,10 @@
 mod credentials;
 mod data;
 mod nodes;
+mod redaction;
 mod services;
 
+pub use redaction::redact;
 pub use services::of_service;
 
 use crate::{
@@ -59,7 +61,7 @@ pub struct Observations<'a> {
 
 /// Returns all problems, sorted by subject.
 pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
-    let mut problems = Vec::from_iter(view.nodes().flat_map(|node| nodes::of_node(node, seen)));
+    let mut problems = nodes::all(view, seen);
     if view.is_on_hold() {
         let cause = "it was restored, so no task starts or stops and nothing is backed up";
         problems.push(Subject::Cluster.has("on-hold", cause, "run `shoal cluster resume`"));

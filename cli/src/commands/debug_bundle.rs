@@ -12,14 +12,12 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt as _, stream};
 use shoal_api::v1;
+use shoal_core::problems::redact;
 use std::{fs::File, path::PathBuf, time::Duration};
 
 /// The wait for one part, and the number of nodes that are read at a time.
 const PART_TIMEOUT: Duration = Duration::from_secs(15);
 const CONCURRENCY: usize = 16;
-
-/// What follows these is a token, or the command or output of a health check or hook.
-const PRIVATE_AFTER: [&str; 3] = ["SHOAL-", "unhealthy:", "] ("];
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DebugBundleArgs {
@@ -29,9 +27,16 @@ pub(crate) struct DebugBundleArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: DebugBundleArgs) -> Result<()> {
+    ensure!(
+        args.output.as_os_str() != "-",
+        "the bundle cannot go to standard output; name a file"
+    );
     let (connection, path) = (&client.connect().await?, args.output.display());
-    let mut archive =
-        tar::Builder::new(File::create_new(&args.output).with_context(|| format!("cannot create {path}"))?);
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let file = options.write(true).create_new(true).open(&args.output);
+    let mut archive = tar::Builder::new(file.with_context(|| format!("cannot create {path}"))?);
     let (problems, nodes) = tokio::join!(bounded(problems(connection)), bounded(list_nodes(connection)));
     // Without a list of the nodes, the connected one can still answer.
     let ids = nodes.as_ref().map_or(vec![None], |all| {
@@ -112,38 +117,4 @@ fn describe_node(node: &shoal_core::model::Node) -> String {
         &node.health(),
     ]
     .join(" ")
-}
-
-/// Cuts a line before private text, and hides words that may hold a password, such as a URL with a user or a query.
-fn redact(line: &str) -> String {
-    let end = PRIVATE_AFTER
-        .iter()
-        .filter_map(|it| Some(line.find(it)? + it.len()))
-        .min();
-    let is_private =
-        |word: &str| (word.contains("://") && word.contains(['@', '?'])) || word.contains("password=");
-    let words = line[..end.unwrap_or(line.len())]
-        .split(' ')
-        .map(|it| if is_private(it) { "[hidden]" } else { it });
-    Vec::from_iter(words).join(" ") + end.map_or("", |_| "[hidden]")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::redact;
-
-    #[test]
-    fn tokens_passwords_and_the_output_of_containers_are_hidden() {
-        for (line, expected) in [
-            ("bad token SHOAL-1-abc", "bad token SHOAL-[hidden]"),
-            ("pre_stop[0] (psql -p abc) exited", "pre_stop[0] ([hidden]"),
-            ("unhealthy: abc", "unhealthy:[hidden]"),
-            (
-                "proxy http://a:b@c for http://d/e",
-                "proxy [hidden] for http://d/e",
-            ),
-        ] {
-            assert_eq!(redact(line), expected);
-        }
-    }
 }

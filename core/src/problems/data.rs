@@ -1,11 +1,11 @@
-//! Missing data, and backups that fail or are late.
+//! Missing or split data, and backups that fail or are late.
 
 use super::{Problem, Subject};
 use crate::{
     calendar::format_utc,
-    model::{BackupStatus, NodeState},
+    model::{BackupStatus, Node, NodeState},
     store::StoreView,
-    volumes::backups,
+    volumes::{self, backups, identity},
 };
 
 pub(super) fn all(view: &StoreView) -> Vec<Problem> {
@@ -26,7 +26,7 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
                 backup_fault(&replica.backup).filter(|_| has_policy || replica.backup.late)
             {
                 let cause = format!("on node {}, {cause}", replica.hostname);
-                let step = "see `shoal volume ls --cluster`, and try `shoal volume backup`";
+                let step = format!("see `shoal volume ls --cluster`, and try `shoal volume backup {name}`");
                 problems.push(Subject::Volume(name.clone()).has(kind, cause, step));
             }
         }
@@ -37,8 +37,30 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
             let step = "mount its disk, restore it with `shoal volume restore`, or give it up with `shoal volume forget`";
             Subject::Volume(name.clone()).has("data-missing", format!("node {} cannot find it", node.name()), step)
         }));
+        problems.extend(second_copies(view, node));
     }
     problems
+}
+
+/// Returns the node's volumes to which a replica wrote before it got another volume of that name on another node.
+fn second_copies(view: &StoreView, node: &Node) -> Vec<Problem> {
+    let records = node.description.iter().flat_map(|it| &it.data);
+    let current =
+        records.filter(|(name, it)| it.filled && !volumes::is_path(name) && volumes::has(view, node, name));
+    let problems = current.filter_map(|(name, record)| {
+        record.writers.iter().find_map(|(writer, number)| {
+            let homes = &view.service_by_name(writer)?.volume_nodes;
+            let home = view.node(&homes.get(number)?.node)?;
+            let is_left = *identity::of(home, name)? != record.id && homes.values().all(|it| it.node != node.id);
+            let (here, there) = (node.name(), home.name());
+            is_left.then(|| Subject::Volume(name.clone()).has(
+                "data-split",
+                format!("{writer}.{number} wrote to it on node {here}, but now uses another copy on node {there}"),
+                format!("compare the copies, and remove one with `shoal volume --node NODE rm {name}`"),
+            ))
+        })
+    });
+    problems.collect()
 }
 
 fn backup_fault(status: &BackupStatus) -> Option<(&'static str, String)> {

@@ -1,15 +1,45 @@
 //! The problems of a node: being down, its conditions, and what it reports about its host.
 
 use super::{Observations, Problem, Subject};
-use crate::model::{Availability, Node, NodeProblem, NodeState};
+use crate::{
+    model::{Availability, Node, NodeCondition, NodeProblem, NodeState},
+    store::StoreView,
+};
+use std::collections::BTreeSet;
 
-pub(super) fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
+pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
+    // A node with a frozen disk can stop answering probes, for which its peers suspect a firewall.
+    let frozen = view
+        .nodes()
+        .filter(|node| node.conditions().any(|it| it == NodeCondition::DiskFrozen));
+    let addresses =
+        BTreeSet::from_iter(frozen.filter_map(|it| Some(it.description.as_ref()?.address.as_str())));
+    let is_effect = |problem: &Problem| {
+        let mut words = problem
+            .cause
+            .split_whitespace()
+            .map(|it| it.trim_end_matches([':', ',']));
+        problem.kind == "node-problem" && words.any(|it| addresses.contains(it))
+    };
+    view.nodes()
+        .flat_map(|node| of_node(node, seen))
+        .filter(|it| !is_effect(it))
+        .collect()
+}
+
+fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
     let name = node.name();
     let subject = Subject::Node(name.to_owned());
     if node.status.state != NodeState::Ready {
         let is_in_maintenance = node.spec.availability == Availability::Drain && node.manager.is_none();
-        let step =
-            format!("start the machine and its shoald, or run `shoal node rm {name}` if it is gone for good");
+        let demote = node
+            .manager
+            .as_ref()
+            .map(|_| format!("`shoal node demote {name}` and "))
+            .unwrap_or_default();
+        let step = format!(
+            "start the machine and its shoald, or run {demote}`shoal node rm {name}` if it is gone for good"
+        );
         return Vec::from_iter(
             (!is_in_maintenance).then(|| subject.has("node-down", &node.status.message, step)),
         );

@@ -3,7 +3,8 @@
 use super::{Problem, Subject};
 use crate::{
     explain,
-    model::{NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
+    job_runs::REPLACED_BY,
+    model::{Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
     orchestrator::{
         job::is_between_runs,
         slot::{SlotState, is_desired, state_of},
@@ -21,12 +22,15 @@ const STALL_TIME: Duration = Duration::from_secs(5 * 60);
 const CRASHES: usize = 3;
 const CRASH_WINDOW: Duration = Duration::from_secs(5 * 60);
 
+/// A service that succeeds and is restarted after such a delay is a periodic job in Swarm's style.
+const PERIODIC_DELAY: Duration = Duration::from_secs(30);
+
 /// A run is hung once it has made a scheduled time be skipped, and has lasted this long and twice as long as any recent one.
 const MIN_HUNG_TIME: Duration = Duration::from_secs(60);
 
-/// Returns a service's problems, the most severe first. Standalone containers have none.
+/// Returns a service's problems, the most severe first. A standalone container's only problem is a crash loop.
 pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Problem> {
-    if service.spec.own.is_some() || service.removal.is_some() {
+    if service.removal.is_some() {
         return Vec::new();
     }
     let subject = Subject::Service(service.spec.name.clone());
@@ -35,7 +39,11 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
         of_runs(service, &subject, now),
         of_update(service, &subject),
     ];
-    found.into_iter().flatten().collect()
+    found
+        .into_iter()
+        .flatten()
+        .filter(|it| service.spec.own.is_none() || it.kind == "crash-loop")
+        .collect()
 }
 
 fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
@@ -43,6 +51,19 @@ fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Time
         return None;
     }
     let slots = explain::by_slot(view, service);
+    let has_node = |tasks: &Vec<Arc<Task>>| {
+        tasks
+            .iter()
+            .any(|it| is_live(it) || is_desired(view, service, &it.slot))
+    };
+    if service.spec.mode == Mode::Global && !service.awaits_dependencies && !slots.values().any(has_node) {
+        let cause = "no active node matches its constraints and platforms";
+        return Some(subject.has(
+            "replicas-missing",
+            cause,
+            "see `shoal node ls`, or change the constraints",
+        ));
+    }
     let (kind, tasks) = slots
         .values()
         .find_map(|tasks| Some((slot_fault(view, service, tasks, now)?, tasks)))?;
@@ -91,13 +112,23 @@ fn slot_fault(
             .wait
             .as_ref()
             .is_some_and(|it| it.code == WaitCode::VolumeNode);
+    let spec = &service.spec.task;
+    let has_succeeded = tasks
+        .iter()
+        .rfind(|it| !is_live(it))
+        .is_some_and(|it| it.status.state == TaskState::Complete);
+    let is_periodic = has_succeeded && spec.restart.delay >= Some(PERIODIC_DELAY);
     if is_blocked && !is_held(view, task) {
         Some("replicas-missing")
-    } else if (task.restarts.streak > 0 && !is_running) || tasks.iter().filter(is_crash).count() >= CRASHES {
+    } else if (task.restarts.streak > 0 && !is_running && !is_periodic)
+        || tasks.iter().filter(is_crash).count() >= CRASHES
+    {
         Some("crash-loop")
     } else {
         let since = task.status.at.max(task.not_before.unwrap_or_default());
-        (!is_running && !task.is_dormant() && now.since(since) > STALL_TIME).then_some("replicas-missing")
+        let start_period = spec.container.health.as_ref().and_then(|it| it.start_period);
+        let limit = STALL_TIME.max(start_period.unwrap_or_default());
+        (!is_running && !task.is_dormant() && now.since(since) > limit).then_some("replicas-missing")
     }
 }
 
@@ -135,6 +166,10 @@ fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Probl
         ));
     }
     let last = job.runs.iter().rfind(|it| it.state != RunState::Running)?;
+    if last.message.starts_with(REPLACED_BY) && job.active_run().is_some_and(|it| it.due.is_some()) {
+        let cause = format!("run {} had not ended when the next one replaced it", last.number);
+        return Some(subject.has("job-hung", cause, format!("see `shoal service logs {name}`")));
+    }
     let step = format!("see `shoal service logs {name}`, and repeat it with `shoal job run {name}`");
     (last.state == RunState::Failed).then(|| {
         subject.has(

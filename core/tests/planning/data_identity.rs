@@ -130,6 +130,16 @@ fn a_new_sharer_does_not_draw_a_recreated_service_away_from_its_data() {
 }
 
 #[test]
+fn a_copy_that_a_replica_has_left_behind_is_a_problem() {
+    let (mut world, [one, two, _]) = three_nodes();
+    report(&mut world, &one, "data", 1, Some(("db", 1)));
+    create(&mut world, service("db", 1, volume("data")));
+    assert_eq!(world.problems(), [""; 0]);
+    report(&mut world, &two, "data", 2, Some(("db", 1)));
+    assert_eq!(world.problems(), ["volume data: data-split"]);
+}
+
+#[test]
 fn two_copies_that_could_be_the_data_need_a_choice() {
     for writer in ["db", "removed"] {
         let (mut world, [one, two, _]) = three_nodes();

@@ -9,6 +9,7 @@ use shoal_core::{
     dispatcher::{Assignments, NetworkTables, Position, Sessions, TaskAssignment, TaskReport},
     model::*,
     planner::{Planner, PlannerInput, TurnContext},
+    problems,
     rejection::Rejection,
     request::{self, Request, RequestContext, Response},
     store::{ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView, format},
@@ -69,6 +70,18 @@ pub(crate) struct Worker {
 }
 
 impl World {
+    /// Returns the titles of the cluster's problems.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let seen = problems::Observations {
+            now: self.view().now(),
+            ..Default::default()
+        };
+        problems::list(self.view(), &seen)
+            .iter()
+            .map(problems::Problem::title)
+            .collect()
+    }
+
     pub(crate) fn new(seed: u64) -> Self {
         let v6 = Some("fd12:3456:789a::/48".parse().unwrap());
         let pools = AddressPools::default();

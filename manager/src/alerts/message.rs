@@ -1,7 +1,8 @@
 //! Renders a notification as text and as JSON.
 
 use serde_json::{Value, json};
-use shoal_core::{alerts::Notification, store::StoreView};
+use shoal_core::{alerts::Notification, problems::Problem, store::StoreView};
+use std::collections::BTreeSet;
 
 /// ntfy turns a message of more than 4,096 bytes into an attachment, and Slack splits one.
 const MAX_TEXT_BYTES: usize = 3500;
@@ -27,12 +28,14 @@ impl Message {
         let Notification {
             groups,
             resolved,
-            notified,
+            open,
+            ..
         } = &self.notification;
-        let summary = match (groups.values().flatten().count(), resolved.len()) {
+        let new = BTreeSet::from_iter(groups.values().flatten().map(Problem::title));
+        let summary = match (new.len(), resolved.len()) {
             (0, 0) => "test message".to_owned(),
-            (0, _) if notified.is_empty() => "all problems are resolved".to_owned(),
-            (0, count) => format!("{count} resolved, {} still open", notified.len()),
+            (0, _) if *open == 0 => "all problems are resolved".to_owned(),
+            (0, count) => format!("{count} resolved, {open} still open"),
             (1, _) => "1 new problem".to_owned(),
             (count, _) => format!("{count} new problems"),
         };

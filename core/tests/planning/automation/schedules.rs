@@ -149,6 +149,7 @@ fn a_long_run_is_replaced_or_causes_skips_until_its_timeout() {
         (states(&world), live(&world, "job")[0].run),
         (vec!["stopped", "running"], 2)
     );
+    assert_eq!(world.problems(), ["service job: job-hung"]);
 
     let mut world = every_minute(
         ONE,

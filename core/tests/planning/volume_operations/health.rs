@@ -2,24 +2,13 @@
 
 use super::groups::{calm, deploy, hosts, on_first_node};
 use super::*;
-use shoal_core::{model::NodeCondition, problems};
+use shoal_core::model::NodeCondition;
 
 fn report(world: &mut World, node: &NodeId, condition: Option<NodeCondition>) {
     let mut description = world.view().node(node).unwrap().description.clone().unwrap();
     (description.conditions, description.problems) = (condition.into_iter().collect(), Vec::new());
     world.open_session(node, description);
     world.settle();
-}
-
-fn titles(world: &World) -> Vec<String> {
-    let seen = problems::Observations {
-        now: world.view().now(),
-        ..Default::default()
-    };
-    problems::list(world.view(), &seen)
-        .iter()
-        .map(|it| it.title())
-        .collect()
 }
 
 fn crash(world: &mut World, name: &str) {
@@ -42,7 +31,7 @@ fn only_tasks_that_can_run_elsewhere_leave_an_unhealthy_node() {
             "vpn",
             "side joins=vpn volume=b",
         ]);
-        assert_eq!(titles(&world), [""; 0]);
+        assert_eq!(world.problems(), [""; 0]);
         report(&mut world, &one, Some(condition));
         calm(&mut world);
         assert_eq!(hosts(&world, "s_web"), ["n2"]);
@@ -51,7 +40,7 @@ fn only_tasks_that_can_run_elsewhere_leave_an_unhealthy_node() {
         }
         crash(&mut world, "s_db");
         assert_eq!(
-            titles(&world),
+            world.problems(),
             [
                 &format!("node n1: {}", condition.name()),
                 "service s_db: replicas-missing"
@@ -61,7 +50,7 @@ fn only_tasks_that_can_run_elsewhere_leave_an_unhealthy_node() {
         world.take_over();
         calm(&mut world);
         assert_eq!(
-            [hosts(&world, "s_web"), hosts(&world, "s_db"), titles(&world)].concat(),
+            [hosts(&world, "s_web"), hosts(&world, "s_db"), world.problems()].concat(),
             ["n2", "n1"]
         );
     }
@@ -104,10 +93,34 @@ fn a_flapping_node_loses_its_tasks_once_and_then_stays_avoided() {
 fn a_service_that_keeps_crashing_is_a_problem_until_it_is_corrected() {
     let (mut world, ..) = on_first_node(&["web"]);
     for _ in 0..3 {
-        assert_eq!(titles(&world), [""; 0]);
+        assert_eq!(world.problems(), [""; 0]);
         crash(&mut world, "s_web");
     }
-    assert_eq!(titles(&world), ["service s_web: crash-loop"]);
+    assert_eq!(world.problems(), ["service s_web: crash-loop"]);
     deploy(&mut world, &["web image=web:2"]).unwrap();
-    assert_eq!(titles(&world), [""; 0]);
+    assert_eq!(world.problems(), [""; 0]);
+}
+
+#[test]
+fn a_global_service_without_a_node_is_a_problem_and_a_periodic_one_only_if_it_fails() {
+    let (mut world, ..) = on_first_node(&["web"]);
+    let mut periodic = service("tick", 1, volume("a"));
+    periodic.task.restart.delay = Some(Duration::from_secs(3600));
+    create(&mut world, periodic.clone());
+    let id = world.view().service_by_name("tick").unwrap().id.clone();
+    let task = world.view().tasks_of_service(&id).next().unwrap().id.clone();
+    world.end(&task, TaskState::Complete);
+    calm(&mut world);
+    assert_eq!(world.problems(), [""; 0]);
+    periodic.name = "tock".to_owned();
+    create(&mut world, periodic.clone());
+    world.run_workers();
+    crash(&mut world, "tock");
+    (periodic.name, periodic.mode) = ("agent".to_owned(), Mode::Global);
+    periodic.task.placement.constraints = vec!["node.hostname==n9".to_owned()];
+    create(&mut world, periodic);
+    assert_eq!(
+        world.problems(),
+        ["service agent: replicas-missing", "service tock: crash-loop"]
+    );
 }
