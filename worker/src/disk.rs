@@ -50,6 +50,8 @@ pub enum DiskError {
     Write(#[source] sled::Error),
     #[error("the worker's disk has been closed")]
     Closed,
+    #[error("the database in {} has lost its contents", path.display())]
+    Emptied { path: PathBuf },
 }
 
 impl DiskError {
@@ -58,6 +60,7 @@ impl DiskError {
         matches!(
             self,
             Self::Entry { .. }
+                | Self::Emptied { .. }
                 | Self::Open {
                     source: sled::Error::Corruption { .. } | sled::Error::ReportableBug(_),
                     ..
@@ -147,7 +150,14 @@ impl Disk {
         };
         // A worker that this process has just stopped, as in a rejoin, closes the database in the background.
         shoal_images::reopening::wait_until_released(path);
+        let existed = path.join("db").exists();
         let open = writer::open(path).map_err(fail)?;
+        // sled silently drops a log that it cannot read.
+        if existed && open.trees[Tree::Meta as usize].is_empty() {
+            return Err(DiskError::Emptied {
+                path: path.to_owned(),
+            });
+        }
         let stored = read(path, &open.trees)?;
         let writer = Writer::new(path, open);
         let (writes, queue) = mpsc::channel(QUEUE_CAPACITY);
@@ -305,6 +315,7 @@ fn read(path: &Path, trees: &[sled::Tree]) -> Result<StoredState, DiskError> {
     if meta.is_empty() {
         meta.insert("version", VERSION.to_string().as_bytes())
             .map_err(fail)?;
+        meta.flush().map_err(fail)?;
     }
     let at: Position = read_one(path, meta, "position")?.unwrap_or_default();
     let tasks: BTreeMap<TaskId, AssignedTask> = read_all(path, tasks, "tasks")?;
