@@ -73,13 +73,22 @@ fn data_path_port_and_snapshot_settings_apply() -> Result<()> {
     })?;
 
     check_blocked_port_is_reported(one, two)?;
+    wait_all_reachable(&nets, "web-plain")?;
 
     // The worker recreates its tunnel from the state on disk.
+    let addresses = nets[0].lookup("tasks.web-plain")?;
+    ensure!(addresses.len() == 2, "{addresses:?}");
     hosts[0].kill_daemon()?;
     hosts[1].kill_daemon()?;
     hosts[1].router()?.run("ip", "link delete nodes")?;
     hosts[1].start_daemon()?;
-    wait_all_reachable(&nets, "web-plain")?;
+    // The service's address skips the first host, whose stopped daemon answers no probes.
+    for address in addresses {
+        until("both tasks to reach a task", WAIT_TIMEOUT, || {
+            nets.iter()
+                .try_for_each(|net| net.get(&format!("{address}:80")).map(drop))
+        })?;
+    }
     for host in &hosts {
         let sockets = host.run("ss", "-Huln")?;
         ensure!(
