@@ -4,7 +4,7 @@ import { h } from "preact";
 import { useState } from "preact/hooks";
 import { cluster } from "../api/cluster.js";
 import { POLL_MS, useNodes, useQuery, useUsage } from "../api/queries.js";
-import { bytes, cpu, plural } from "../format.js";
+import { bytes, capitalize, cpu, plural } from "../format.js";
 import { serviceHealth, totalHealth } from "../model/health.js";
 import { status } from "../model/status.js";
 import { href, serviceHref } from "../router.js";
@@ -65,7 +65,8 @@ function describe({ object = "", name = "", kind = "", cause, nextStep }) {
     node: href("nodes"),
     route: href("routes"),
   };
-  return { ...status("bad", kind), name: name || "Cluster", link: links[object], detail: `${cause} · ${nextStep}` };
+  const title = object === "service" ? name : `${capitalize(object)} ${name}`.trim();
+  return { ...status("bad", kind), name: title, link: links[object], detail: `${cause} · ${nextStep}` };
 }
 
 /** @returns {Problem[]} */
