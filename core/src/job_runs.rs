@@ -138,6 +138,9 @@ fn handle_due(
         .map(|run| format!("run {} was still active", run.number));
     let obstacle = (schedule.overlap == Overlap::Skip).then(|| active.or_else(overlapped));
     let reason = match obstacle.flatten() {
+        _ if status.runs.iter().any(|run| run.due == Some(due)) => {
+            "it already ran before the clock went back".to_owned()
+        }
         _ if wall.since(due) > schedule.catch_up.max(MIN_CATCH_UP) => {
             format!(
                 "missed by more than the catch-up period of {:?}",

@@ -212,6 +212,11 @@ fn clock_jumps_catch_up_once_and_repeat_nothing() {
     assert_eq!(jump(&mut world, 24), 0);
     run(&mut world, &action(JobAction::Resume));
     assert_eq!([jump(&mut world, 0), jump(&mut world, 24)], [0, 1]);
+    assert_eq!(jump(&mut world, -24), 0);
+    run(&mut world, &action(JobAction::Resume));
+    assert_eq!(jump(&mut world, 24), 0);
+    assert_explains(&world, "job", "already ran");
+    assert_eq!(jump(&mut world, 24), 1);
 }
 
 #[test]
