@@ -24,6 +24,7 @@ pub mod payload;
 pub mod project;
 pub mod resources;
 pub mod rights;
+mod port_source;
 mod route;
 pub mod sandbox;
 mod service;
@@ -85,6 +86,7 @@ pub use project::{
 };
 pub use resources::{CpuNanos, Resources};
 pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
+pub use port_source::{PortSource, parse_subnet};
 pub use route::{
     CANARY_SLOT_BASE, CanarySpec, CanaryStatus, HttpRoute, NetworkProbe, RouteProtocol, RouteTls,
     RoutingSettings, RoutingSpec,

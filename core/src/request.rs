@@ -396,6 +396,7 @@ pub fn plan(
     privileges::check(view, &changes)?;
     replicas::check(view, &changes)?;
     route_conflicts::check(view, &after, &changes)?;
+    crate::upgrade::check_limits(view, &changes)?;
     affinity_conflicts::check(view, &after, &changes)?;
     if changes.len() > MAX_CHANGES {
         return Err(Rejection::new(

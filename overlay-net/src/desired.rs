@@ -152,6 +152,8 @@ pub struct Published {
     pub backends: OrdSet<SocketAddr>,
     /// Backends that keep existing connections but receive no new ones.
     pub draining: OrdSet<SocketAddr>,
+    /// The only subnets from which other machines and containers may connect. If empty, all may.
+    pub sources: Vec<Prefix>,
 }
 
 /// A container's network attachments.
@@ -455,6 +457,7 @@ mod tests {
             port: 80,
         };
         let published = Published {
+sources: Vec::new(),
             backends: vec![SocketAddr::new(dead, 80), SocketAddr::new(alive, 80)].into(),
             ..Published::default()
         };

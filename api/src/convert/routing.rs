@@ -15,6 +15,7 @@ same_variants!(RouteProtocol, v1::RouteProtocol, Http1, H2c);
 wire_struct!(RoutingSpec <=> v1::RoutingSpec {
     routes,
     canary,
+    publish_from with OmitDefault,
 });
 
 wire_struct!(HttpRoute <=> v1::HttpRoute {

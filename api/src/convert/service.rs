@@ -57,6 +57,7 @@ wire_struct!(PreviousSpec <=> v1::PreviousSpec {
     update,
     rollback,
     docker_spec,
+    publish_from,
 });
 
 wire_struct!(VolumeNode <=> v1::VolumeNode {

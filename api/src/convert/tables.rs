@@ -25,6 +25,7 @@ wire_struct!(TablesDiff <=> v1::TablesDiff {
 });
 
 wire_tuple!(v1::StringList { values } <=> Vec<IpNet>);
+wire_tuple!(v1::StringList { values } <=> Vec<shoal_core::model::PortSource>);
 
 // In these changes, an absent value is a removal.
 wire_tuple!(v1::TableNetworkChange { id, network } <=> (NetworkId, Option<TableNetwork>));
@@ -65,6 +66,7 @@ wire_struct!(TableService <=> v1::TableService {
     routes,
     canary,
     single,
+    publish_from,
 });
 
 wire_struct!(TableServiceNetwork <=> v1::TableUse {

@@ -53,6 +53,9 @@ pub(crate) struct CreateLists {
     /// Port to publish: [ADDRESS:][PUBLISHED:]TARGET[/udp], or published=…,target=…,protocol=…,mode=ingress|host
     #[arg(short, long, value_name = "PORT", value_parser = parse_ports)]
     publish: Vec<Ports>,
+    /// Accept only clients in this subnet, on all published ports or those with this target
+    #[arg(long, value_name = "[TARGET=]SUBNET")]
+    publish_from: Vec<shoal_core::model::PortSource>,
     /// Network to attach to: NAME, name=…,alias=…,ip=…,ip6=…, bridge (default), host or none
     #[arg(long, value_parser = parse_network, add = names(Names::Networks))]
     network: Vec<NetworkArg>,
@@ -112,6 +115,7 @@ impl CreateLists {
         local_env: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<(), String> {
         spec.routing.routes = self.route;
+spec.routing.publish_from = self.publish_from;
         let container = &mut spec.task.container;
         for Pair { key, value } in self.env {
             match value.or_else(|| local_env(&key)) {

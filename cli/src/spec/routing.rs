@@ -1,8 +1,8 @@
-//! The flags for routes, canaries, and HTTP and TCP health checks.
+//! The flags for routes, the clients of published ports, canaries, and HTTP and TCP health checks.
 
 use clap::Args;
 use shoal_core::{
-    model::{CanarySpec, HttpRoute, NetworkProbe, ServiceSpec},
+    model::{CanarySpec, HttpRoute, NetworkProbe, PortSource, ServiceSpec},
     syntax::route::{parse_percent, parse_promotion, parse_route},
 };
 
@@ -14,6 +14,12 @@ pub(super) struct UpdateRoutes {
     /// Remove the route with this HOST[/PATH]
     #[arg(long, value_name = "ROUTE", value_parser = parse_route)]
     route_rm: Vec<HttpRoute>,
+    /// Add a subnet to the only ones that published ports accept
+    #[arg(long, value_name = "[TARGET=]SUBNET")]
+    publish_from_add: Vec<PortSource>,
+    /// Remove such a subnet. A port that has none left accepts all clients
+    #[arg(long, value_name = "[TARGET=]SUBNET")]
+    publish_from_rm: Vec<PortSource>,
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -44,6 +50,12 @@ pub(super) struct ProbeFlags {
 
 impl UpdateRoutes {
     pub(super) fn apply(&self, spec: &mut ServiceSpec) -> Result<(), String> {
+let sources = &mut spec.routing.publish_from;
+if let Some(unknown) = self.publish_from_rm.iter().find(|it| !sources.contains(it)) {
+return Err(format!("--publish-from-rm: the service does not list {unknown}"));
+}
+sources.retain(|it| !self.publish_from_rm.contains(it) && !self.publish_from_add.contains(it));
+sources.extend(&self.publish_from_add);
         let routes = &mut spec.routing.routes;
         let find = |routes: &[HttpRoute], other: &HttpRoute| {
             routes

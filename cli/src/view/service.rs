@@ -165,7 +165,8 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     add("Endpoint mode", spec.endpoint_mode.name().to_owned());
     add("Addresses", addresses(&service.endpoint.vips).join(", "));
     add("Ports", format_ports(ports(service)));
-    add("Routes", format_routes(service));
+    add("Published from", join(&spec.routing.publish_from));
+    add("Routes", join(&spec.routing.routes));
     add("Created", ago(service.meta.created_at, now));
     crate::output::fields(lines)
 }
@@ -187,15 +188,8 @@ fn automation(spec: &AutomationSpec) -> [(&'static str, String); 4] {
     .map(|(name, value)| (name, value.unwrap_or_default()))
 }
 
-fn format_routes(service: &Service) -> String {
-    let routes: Vec<_> = service
-        .spec
-        .routing
-        .routes
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    routes.join(", ")
+fn join(items: &[impl ToString]) -> String {
+Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
 }
 
 /// Formats generic reservations as `2 gpu, 1 ssd`.

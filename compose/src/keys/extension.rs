@@ -15,6 +15,7 @@ pub(crate) const SERVICE_EXTENSION: Keys = &[
     ("placement", Supported),
     ("post_backup", Supported),
     ("pre_backup", Supported),
+    ("publish_from", Supported),
     ("rebalance", Supported),
     ("routes", Supported),
     ("schedule", Supported),

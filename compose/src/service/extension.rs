@@ -25,6 +25,11 @@ pub(super) fn read(
                     draft.routing.routes.extend(route(reader, &item, scope));
                 }
             }
+"publish_from" => {
+for item in reader.one_or_list(&field) {
+draft.routing.publish_from.extend(parse(reader, &item, str::parse::<shoal_core::model::PortSource>));
+}
+}
             "canary" => draft.routing.canary = Some(canary(reader, &field)),
             "health" => draft.container.probe = probe(reader, &field),
             "schedule" => draft.automation.schedule = Some(automation::schedule(reader, &field)),
@@ -43,6 +48,9 @@ pub(super) fn read(
             "schedule is empty: give it a value, or remove it to run the job with each deploy",
         );
     }
+if extension.node.get("publish_from").is_some() && draft.routing.publish_from.is_empty() {
+reader.error(extension, "publish_from has no subnet: give it one, or remove it to accept all clients");
+}
     backup
 }
 

@@ -146,6 +146,8 @@ pub struct TableService {
     /// Whether this is a stack's service with one replica, whose name stands for that container as in Compose.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub single: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub publish_from: Vec<crate::model::PortSource>,
 }
 
 /// How proxies treat a service's canary slots.

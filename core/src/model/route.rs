@@ -1,6 +1,6 @@
 //! HTTP routes, the cluster's routing settings, and canaries.
 
-use super::{Service, Slot, Timestamp};
+use super::{PortSource, Service, Slot, Timestamp};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::IpAddr, time::Duration};
@@ -13,6 +13,20 @@ pub const CANARY_SLOT_BASE: u32 = 1_000_000;
 pub struct RoutingSpec {
     pub routes: Vec<HttpRoute>,
     pub canary: Option<CanarySpec>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub publish_from: Vec<PortSource>,
+}
+
+impl RoutingSpec {
+    /// Returns the name of an option that restricts clients and that the last release lacks.
+    pub fn newest_restriction(&self) -> Option<&'static str> {
+        (!self.publish_from.is_empty()).then_some("publish_from")
+    }
+
+    /// Copies the options that a client of the last release drops when it sends a spec back.
+    pub fn keep_newest_options(&mut self, stored: &Self) {
+        self.publish_from.clone_from(&stored.publish_from);
+    }
 }
 
 /// Sends the requests for a host and path to a port of the service's tasks, or redirects them.

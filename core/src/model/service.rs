@@ -5,7 +5,7 @@
 
 use super::{
     AutomationSpec, AutomationStatus, CanaryStatus, ContainerSpec, EndpointMode, HttpRoute, Labels, Meta,
-    NetworkUse, NodeId, PayloadKey, Platform, ResolvedNetworkUse, Resources, RoutingSpec, ServiceEndpoint,
+    NetworkUse, NodeId, PayloadKey, Platform, PortSource, ResolvedNetworkUse, Resources, RoutingSpec, ServiceEndpoint,
     ServiceId, StackId, StandaloneSpec, Timestamp, WallTime,
 };
 use serde::{Deserialize, Serialize};
@@ -71,6 +71,8 @@ pub struct PreviousSpec {
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub docker_spec: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub publish_from: Vec<PortSource>,
 }
 
 impl PreviousSpec {
@@ -86,10 +88,11 @@ impl PreviousSpec {
             update: spec.update,
             rollback: spec.rollback,
             docker_spec: spec.docker_spec.clone(),
+publish_from: spec.routing.publish_from.clone(),
         }
     }
 
-    /// Returns the whole spec. `task` is the task spec of the revision, and `current` supplies the name, the routing, the
+    /// Returns the whole spec. `task` is the task spec of the revision, and `current` supplies the name, the routes, the
     /// automation, an autoscaled replica count and the dependencies.
     pub fn to_spec(&self, task: &TaskSpec, current: &ServiceSpec) -> ServiceSpec {
         ServiceSpec {
@@ -108,7 +111,7 @@ impl PreviousSpec {
             depends_on: current.depends_on.clone(),
             own: None,
             docker_spec: self.docker_spec.clone(),
-            routing: current.routing.clone(),
+            routing: RoutingSpec { publish_from: self.publish_from.clone(), ..current.routing.clone() },
             automation: current.automation.clone(),
         }
     }

@@ -35,7 +35,7 @@ use serde::{Deserialize, Serialize};
 /// - 15: routes, certificates, canaries, HTTP and TCP health checks
 /// - 16: cron schedules, autoscaling, rebalancing, affinity, constraints with `in` and `exists`
 /// - 17: roles, tokens, the stacks that volumes belong to, the dashboard's host
-/// - 18: data identities, backup histories, pins and excludes, and ports on one IP family
+/// - 18: data identities, backup histories, pins and excludes, alerts, and ports for one IP family or some subnets
 pub const ENTRY_VERSION: u32 = 18;
 
 /// The format assumed for members that report none, as those of version 2 did.

@@ -5,7 +5,7 @@ use crate::{
     constraint::Constraint,
     limits::encoded_bytes,
     model::{
-        Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, NetworkProbe, RoutingSettings,
+        Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, PortSource, NetworkProbe, RoutingSettings,
         ServiceSpec,
     },
     routes::{MAX_ROUTES, dashboard_route},
@@ -19,6 +19,9 @@ const MAX_BYTES: usize = 64 << 10;
 
 /// All canaries start at once.
 const MAX_CANARIES: u32 = 100;
+
+/// Each entry is a firewall rule for every new connection. A CDN has about 25 ranges.
+const MAX_PORT_SOURCES: usize = 256;
 
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
@@ -56,6 +59,19 @@ pub(super) fn service(errors: &mut FieldErrors, spec: &ServiceSpec) {
     }
     if let Some(it) = &spec.task.container.probe {
         probe(errors, spec, it);
+    }
+    port_sources(errors, spec);
+}
+
+fn port_sources(errors: &mut FieldErrors, spec: &ServiceSpec) {
+    let (field, sources) = ("routing.publish_from", &spec.routing.publish_from);
+    let is_unused = |it: &&PortSource| !spec.ports.iter().any(|port| it.applies_to(port.target));
+    if sources.len() > MAX_PORT_SOURCES {
+        errors.expected(field, &format!("at most {MAX_PORT_SOURCES} entries"), sources.len());
+    } else if !sources.is_empty() && spec.task.container.network != NetworkMode::Networks {
+        errors.invalid(field, "only ports that Shoal forwards can be limited: remove the network mode");
+    } else if let Some(unused) = sources.iter().find(is_unused) {
+        errors.invalid(field, format!("{unused} matches no published port; a number names the port inside the container"));
     }
 }
 

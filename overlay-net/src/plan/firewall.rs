@@ -82,6 +82,12 @@ fn match_bits(load: Expression, bits: u32) -> Vec<Expression> {
     ]
 }
 
+/// Matches packets whose source is in `prefix`.
+pub(super) fn from(prefix: Prefix) -> Vec<Expression> {
+    let family = Family::of(prefix.address());
+    match_prefix(Expression::source(family, Register(0)), prefix, Compare::Equal)
+}
+
 /// Matches packets whose source is outside `prefix`.
 pub(super) fn not_from(prefix: Prefix) -> Vec<Expression> {
     let family = Family::of(prefix.address());

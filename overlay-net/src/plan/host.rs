@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::data_ports::{DataPortRules, OUTPUT};
-use super::firewall::{all, established, input_is, not_to, output_is, redirected, reject, then};
+use super::firewall::{all, established, from, input_is, not_to, output_is, redirected, reject, then};
 use super::router::{BEFORE_OTHERS_NAT, OTHERS_NAT_OUT, address_type, backend, subnet_set};
 use super::ruleset::Ruleset;
 use super::{Phases, Scope, host_link, table};
@@ -22,6 +22,9 @@ use crate::observed::{Observed, Side};
 
 const PUBLISHED: &str = "published";
 const PUBLISHED_AT: &str = "published-at";
+/// Verdict maps with the same keys, which lead to a chain that drops the clients of other subnets.
+const LIMITED: &str = "limited";
+const LIMITED_AT: &str = "limited-at";
 const OPEN: &str = "open";
 /// The set of the subnets of this node's networks.
 pub(super) const SUBNETS: &str = "subnets";
@@ -68,11 +71,12 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     let link = host_link(tag);
     sets(&mut rules, family, desired);
     let base = |kind, hook, priority| Some(BaseChain { kind, hook, priority });
-    let dnat_rules = vec![dnat_bound_address(family), dnat_any_address(family)];
+    let dnat_rules = vec![all([bound_port_key(family), redirect(family, PUBLISHED_AT, Register(0))]), all([local_port_key(), redirect(family, PUBLISHED, Register(0))])];
+let limits = source_limits(&mut rules, family, desired);
     rules.chain(
         "published",
         base(ChainType::Nat, Hook::Prerouting, BEFORE_OTHERS_NAT),
-        dnat_rules.clone(),
+[limits, dnat_rules.clone()].concat(),
     );
     let own = dnat_rules
         .into_iter()
@@ -133,36 +137,10 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
         kind: concatenated(&[address, TYPE_SERVICE]),
         length: family.length() + 4,
     };
+    let ports = desired.tables.ports.iter();
+    let targets = ports.filter_map(|(key, it)| Some((key, Data::Word(backend(target(family, key, it)?)))));
+    port_maps(rules, family, [PUBLISHED, PUBLISHED_AT], value, targets.collect());
     let port = concatenated(&[TYPE_PROTOCOL, TYPE_SERVICE]);
-    let mut any_address_ports = BTreeMap::new();
-    let mut bound_ports = BTreeMap::new();
-    for (key, published) in &desired.tables.ports {
-        let Some(target) = target(family, key, published) else {
-            continue;
-        };
-        let data = Data::Word(backend(target));
-        let word = Word::new(&[key.protocol.number()]).then(&key.port.to_be_bytes());
-        match key.address {
-            None => {
-                any_address_ports.insert(Key::plain(word), data);
-            }
-            Some(at) if Family::of(at) == family && at.is_unspecified() => {
-                any_address_ports.insert(Key::plain(word), data);
-            }
-            // Loopback addresses are served only by the proxy in `shoal-net`.
-            Some(at) if Family::of(at) == family && !at.is_loopback() => {
-                bound_ports.insert(Key::plain(Word::from(at).then(word.as_bytes())), data);
-            }
-            Some(_) => {}
-        }
-    }
-    rules.set(PUBLISHED, SetDefinition::new(port, 8, value), any_address_ports);
-    let at = concatenated(&[address, TYPE_PROTOCOL, TYPE_SERVICE]);
-    rules.set(
-        PUBLISHED_AT,
-        SetDefinition::new(at, family.length() + 8, value),
-        bound_ports,
-    );
     let open = desired
         .tables
         .node
@@ -173,6 +151,48 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
             (Key::plain(word), Data::None)
         });
     rules.set(OPEN, SetDefinition::new(port, 8, SetValue::None), open.collect());
+}
+
+/// Adds two maps: one for the ports on all addresses, and one for those on a single address.
+fn port_maps(rules: &mut Ruleset, family: Family, [any, bound]: [&str; 2], value: SetValue, entries: Vec<(&PortKey, Data)>) {
+    let mut any_address_ports = BTreeMap::new();
+    let mut bound_ports = BTreeMap::new();
+    for (key, data) in entries {
+        let word = Word::new(&[key.protocol.number()]).then(&key.port.to_be_bytes());
+        match key.address {
+            // Loopback addresses are served only by the proxy in `shoal-net`.
+            Some(at) if Family::of(at) != family || at.is_loopback() => None,
+            Some(at) if !at.is_unspecified() => bound_ports.insert(Key::plain(Word::from(at).then(word.as_bytes())), data),
+            Some(_) | None => any_address_ports.insert(Key::plain(word), data),
+        };
+    }
+    let port = concatenated(&[TYPE_PROTOCOL, TYPE_SERVICE]);
+    rules.set(any, SetDefinition::new(port, 8, value), any_address_ports);
+    let at = concatenated(&[address_type(family), TYPE_PROTOCOL, TYPE_SERVICE]);
+    rules.set(bound, SetDefinition::new(at, family.length() + 8, value), bound_ports);
+}
+
+/// Adds a chain for each list of source subnets, and returns the rules that lead there. They also cover a port
+/// without a DNAT target, whose clients reach the proxy in `shoal-net`.
+fn source_limits(rules: &mut Ruleset, family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
+    let mut chains: BTreeMap<&[Prefix], String> = BTreeMap::new();
+    let mut entries = Vec::new();
+    for (key, port) in desired.tables.ports.iter().filter(|(_, it)| !it.sources.is_empty()) {
+        let number = chains.len();
+        let chain = chains.entry(&port.sources).or_insert_with(|| format!("sources-{number}"));
+        entries.push((key, Data::Verdict(Verdict::Jump(chain.clone()))));
+    }
+    if entries.is_empty() {
+        return Vec::new();
+    }
+    for (sources, name) in chains {
+        let subnets = sources.iter().filter(|it| Family::of(it.address()) == family);
+        let allowed = subnets.map(|it| then(from(*it), &Verdict::Return));
+        rules.chain(&name, None, allowed.chain([then(Vec::new(), &Verdict::Drop)]).collect());
+    }
+    port_maps(rules, family, [LIMITED, LIMITED_AT], SetValue::Verdict, entries);
+    let lookup = |key, map| all([key, vec![Expression::verdict_map(map, Register(0))]]);
+    vec![lookup(bound_port_key(family), LIMITED_AT), lookup(local_port_key(), LIMITED)]
 }
 
 /// Returns the DNAT target of a published port: its VIP with the same port, or its only backend.
@@ -203,26 +223,25 @@ fn redirect(family: Family, map: &str, key: Register) -> Vec<Expression> {
     ]
 }
 
-fn dnat_bound_address(family: Family) -> Vec<Expression> {
+/// Loads the destination address, protocol and port.
+fn bound_port_key(family: Family) -> Vec<Expression> {
     let next = u8::try_from(family.length() / 4).unwrap_or_default();
-    let key = vec![
+vec![
         Expression::destination(family, Register(0)),
         Expression::meta(Meta::Protocol, Register(next)),
         Expression::destination_port(Register(next + 1)),
-    ];
-    all([key, redirect(family, PUBLISHED_AT, Register(0))])
+    ]
 }
 
-fn dnat_any_address(family: Family) -> Vec<Expression> {
+/// Matches packets for this host, and loads their protocol and port.
+fn local_port_key() -> Vec<Expression> {
     let local = vec![
         Expression::fib(Fib::DestinationKind, Register(0)),
         Expression::compare(Register(0), Compare::Equal, &KIND_LOCAL.to_ne_bytes()),
     ];
     all([
         local,
-        protocol_and_port(),
-        redirect(family, PUBLISHED, Register(0)),
-    ])
+protocol_and_port()    ])
 }
 
 /// Matches packets from an address of one of this node's networks.

@@ -87,12 +87,14 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
             let images = spec.task.container.images();
             registry_login::send_to_cluster(&connection, images.map(|(image, _)| image)).await?;
         }
+let mut routing = v1::RoutingSpec::from(spec.routing.clone());
+routing.publish_from.get_or_insert_default();
         let request = v1::UpdateServiceRequest {
             reference: id.clone(),
             version: current.meta.version.0,
             // The manager keeps the stored values unless these fields are present.
             spec: Some(v1::ServiceSpec {
-                routing: Some(spec.routing.clone().into()),
+                routing: Some(routing),
                 automation: Some(spec.automation.clone().into()),
                 ..spec.into()
             }),

@@ -25,7 +25,7 @@ pub(super) fn check_container(scope: &Scope<'_>, spec: &ServiceSpec) -> PlanResu
         depends_on,
         own,
         docker_spec: _,
-        // Validation allows a standalone container neither of these.
+        // Validation allows a standalone container only `publish_from`, which grants nothing.
         routing: _,
         automation: _,
     } = spec;

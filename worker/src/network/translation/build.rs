@@ -25,6 +25,7 @@ pub(super) struct Member<'a> {
 pub(super) struct Layout {
     pub(super) networks: Vec<NetworkLayout>,
     pub(super) ports: Vec<PublishedPort>,
+    pub(super) sources: Vec<model::PortSource>,
     /// The VIP of the ingress ports.
     pub(super) port_vip: Addresses,
     /// Whether this is a stack's service with one replica.
@@ -116,6 +117,7 @@ impl Layout {
                 .filter(|port| !is_elsewhere(port))
                 .copied()
                 .collect(),
+sources: service.publish_from.clone(),
             port_vip: ingress_vip(service, networks),
             single: service.single,
         }
