@@ -1,7 +1,7 @@
 //! The main loop of `shoal-net`: serves DNS to containers, binds published ports and proxies them on the
 //! loopback device.
 //!
-//! It is single-threaded, takes updates from one `shoald` at a time, and keeps serving without one. It
+//! It serves on one thread, takes updates from one `shoald` at a time, and keeps serving without one. It
 //! changes the router's nftables only to remove dead backends while `shoald` is not connected. During an
 //! upgrade, the old process (the predecessor) hands its sockets to the new one (the successor).
 
@@ -13,6 +13,7 @@ mod endpoint;
 mod exited;
 mod forward;
 mod handover;
+mod ipv6_relay;
 pub mod names;
 mod ports;
 mod redirect;
@@ -37,6 +38,7 @@ use self::control::{Connection, Control};
 use self::endpoint::{Endpoint, Shared};
 use self::forward::Forwarder;
 use self::handover::Item;
+use self::ipv6_relay::Relays;
 use self::ports::Ports;
 use self::redirect::Sockets;
 use self::wireguard::Devices;
@@ -79,6 +81,7 @@ struct Server {
     /// DNS sockets received from the previous process. They are served once an update lists their container.
     adopted: BTreeMap<EndpointId, (DnsClient, Sockets)>,
     ports: Ports,
+    relays: Relays,
     /// Clients whose sockets were forcibly closed and could not be reopened yet.
     broken: BTreeMap<EndpointId, DnsClient>,
     /// The parts of an incomplete update.
@@ -110,6 +113,7 @@ pub async fn run(start: Start, router: Router) -> io::Result<()> {
         adopted: BTreeMap::new(),
         broken: BTreeMap::new(),
         ports: Ports::new(stop),
+relays: Relays::default(),
         parts: Vec::new(),
         reported_taken: BTreeMap::new(),
         gone: BTreeMap::new(),
@@ -188,6 +192,9 @@ impl Server {
                         }
                     }
                 },
+                () = crate::nodes::sleep_until(self.relays.due.map(Into::into)) => {
+                    self.relays.refresh(&self.endpoints, &self.ports);
+                }
                 _ = check.tick() => {
                     let due = self.checks.next_sockets(&self.endpoints);
                     self.remove_exited(&due, control.is_disconnected());
@@ -195,6 +202,7 @@ impl Server {
                         control.reply(&reopened).await;
                     }
                     self.restore_redirects();
+                    self.relays.retain(&self.endpoints);
                     self.devices.restore(&self.router.path);
                     if self.ports.retry() {
                         self.report_taken(control, false).await;
@@ -240,6 +248,8 @@ impl Server {
         self.devices.apply(&self.router.path, devices, full);
         self.ports.apply(ports, full);
         let done = self.change_endpoints(number, endpoints, full);
+self.relays.retain(&self.endpoints);
+self.relays.invalidate();
         self.report_taken(control, false).await;
         control.reply(&done).await;
     }
@@ -395,6 +405,7 @@ impl Server {
         drop((self.adopted, self.checks));
         let mut tasks: Vec<_> = self.endpoints.into_values().map(Endpoint::into_tasks).collect();
         tasks.extend(self.ports.into_tasks());
+tasks.extend(self.relays.into_tasks());
         let rest = async {
             for mut tasks in tasks {
                 while tasks.join_next().await.is_some() {}

@@ -1,5 +1,5 @@
 //! Socket diagnostics: closes client sockets whose backend has stopped, so that idle clients notice, and
-//! lists pending handshakes and open connections.
+//! lists listeners, pending handshakes and open connections.
 //!
 //! Runs in the namespace of the sockets. On a kernel without `INET_DIAG_DESTROY`, such clients wait for their
 //! own timeouts.
@@ -17,12 +17,15 @@ const GET_TCP: u16 = 18;
 const ESTABLISHED: u8 = 1;
 /// `TCP_FIN_WAIT1`: the program has closed the socket, but not all of its data has arrived.
 const CLOSING: u8 = 4;
+/// `TCP_LISTEN`.
+const LISTEN: u8 = 10;
 /// `TCP_SYN_RECV`.
 const HALF_OPEN: u8 = 3;
 /// The offset of the socket's cookie, which follows its family, ports, addresses and link in both
 /// `struct inet_diag_req` and `struct inet_diag_msg`.
 const COOKIE_OFFSET: usize = 44;
-/// The offset of the peer's address in the same structures.
+/// The offsets of the socket's own address and of the peer's in the same structures.
+const LOCAL_OFFSET: usize = 8;
 const PEER_OFFSET: usize = 24;
 /// `SOCK_DESTROY`.
 const DESTROY: u16 = 21;
@@ -65,14 +68,30 @@ pub(crate) fn half_open() -> Result<Vec<SocketId>, NetlinkError> {
 /// Returns the local port and the peer's address of each open TCP connection in the calling thread's namespace.
 pub fn open_connections() -> Result<Vec<(u16, IpAddr)>, NetlinkError> {
     let sockets = list(1 << ESTABLISHED | 1 << HALF_OPEN | 1 << CLOSING)?;
-    let describe = |SocketId(bytes): &SocketId| {
-        let peer = match bytes[0] == Family::V4.number() {
-            true => IpAddr::from(*bytes[PEER_OFFSET..].first_chunk::<4>()?),
-            false => IpAddr::from(*bytes[PEER_OFFSET..].first_chunk::<16>()?),
-        };
-        Some((u16::from_be_bytes([bytes[4], bytes[5]]), peer.to_canonical()))
-    };
-    Ok(sockets.iter().filter_map(describe).collect())
+    Ok(sockets.iter().filter_map(|it| Some((it.port(), it.address(PEER_OFFSET)?))).collect())
+}
+
+/// Returns the addresses of the listening TCP sockets or the bound UDP sockets in the calling thread's namespace.
+pub(crate) fn listeners(protocol: crate::desired::Protocol) -> std::io::Result<Vec<SocketAddr>> {
+    if protocol == crate::desired::Protocol::Tcp {
+        let sockets = list(1 << LISTEN).map_err(std::io::Error::other)?;
+        return Ok(sockets.iter().filter_map(|it| Some((it.address(LOCAL_OFFSET)?, it.port()).into())).collect());
+    }
+    // Many kernels have no diagnostics for UDP.
+    let table = |name: &str| std::fs::read_to_string(format!("/proc/thread-self/net/{name}"));
+    Ok([table("udp")?, table("udp6")?].concat().lines().filter_map(local_address).collect())
+}
+
+/// Returns the local address in a line of `/proc/net/udp`, which prints each 32 bits as a number in host byte order.
+fn local_address(line: &str) -> Option<SocketAddr> {
+    let (digits, port) = line.split_ascii_whitespace().nth(1)?.split_once(':')?;
+    let mut bytes = Vec::new();
+    for start in (0..digits.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(digits.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let v6 = bytes.first_chunk::<16>().copied().map(IpAddr::from);
+    let address = v6.or(bytes.first_chunk::<4>().copied().map(IpAddr::from))?;
+    Some((address.to_canonical(), u16::from_str_radix(port, 16).ok()?).into())
 }
 
 /// Lists the sockets whose state has its bit set in `states`.
@@ -100,6 +119,17 @@ pub(crate) fn still_half_open(handshakes: Vec<SocketId>) -> Result<Vec<SocketId>
 }
 
 impl SocketId {
+    fn port(&self) -> u16 {
+        u16::from_be_bytes([self.0[4], self.0[5]])
+    }
+
+    fn address(&self, offset: usize) -> Option<IpAddr> {
+        Some(match self.0[0] == Family::V4.number() {
+            true => IpAddr::from(*self.0[offset..].first_chunk::<4>()?),
+            false => IpAddr::from(*self.0[offset..].first_chunk::<16>()?).to_canonical(),
+        })
+    }
+
     /// Encodes a `struct inet_diag_req`.
     fn request(&self, states: u32) -> Vec<u8> {
         let mut bytes = self.0.to_vec();

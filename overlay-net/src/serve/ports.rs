@@ -48,7 +48,7 @@ pub(super) struct Limits {
 
 /// A bound port and its proxy tasks.
 #[derive(Debug)]
-struct BoundPort {
+pub(super) struct BoundPort {
     sockets: Vec<OwnedFd>,
     tasks: JoinSet<()>,
 }
@@ -60,7 +60,18 @@ pub(super) struct Backends {
     turn: Cell<usize>,
 }
 
+impl BoundPort {
+    /// Releases the sockets and returns the tasks.
+    pub(super) fn into_tasks(self) -> JoinSet<()> {
+        self.tasks
+    }
+}
+
 impl Backends {
+    pub(super) fn single(backend: SocketAddr) -> Self {
+        Self { current: RefCell::new([(backend, BackendState::Active)].into()), turn: Cell::default() }
+    }
+
     /// Returns all active backends, starting with the next in round-robin order. Those of the client's family
     /// come first.
     pub(super) fn round_robin(&self, client: SocketAddr) -> Vec<SocketAddr> {
@@ -95,6 +106,19 @@ impl Ports {
             adopted: BTreeMap::new(),
             limits: Limits { all, stop },
         }
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        self.limits.clone()
+    }
+
+    /// Returns the backends of all ports that have this address.
+    pub(super) fn backends_at(&self, address: IpAddr) -> impl Iterator<Item = (Protocol, SocketAddr)> {
+        self.wanted.iter().filter_map(move |(key, backends)| {
+            let current = backends.current.borrow();
+            let (backend, _) = current.range(SocketAddr::new(address, 0)..).next()?;
+            (backend.ip() == address).then_some((key.protocol, *backend))
+        })
     }
 
     /// Stores sockets received from a predecessor.
@@ -179,7 +203,7 @@ impl Ports {
     /// Releases all ports to the successor and returns the tasks, which finish their work in progress after
     /// the stop signal.
     pub(super) fn into_tasks(self) -> Vec<JoinSet<()>> {
-        self.bound.into_values().map(|bound| bound.tasks).collect()
+        self.bound.into_values().map(BoundPort::into_tasks).collect()
     }
 
     fn remove(&mut self, key: &PortKey) {
@@ -223,7 +247,8 @@ impl Ports {
     }
 }
 
-fn serve(
+/// Starts the proxies of bound sockets.
+pub(super) fn serve(
     key: &PortKey,
     sockets: Vec<OwnedFd>,
     backends: &Rc<Backends>,
