@@ -51,7 +51,7 @@ const MTU_AGE: Duration = Duration::from_millis(200);
 pub(crate) struct Nodes {
     tables: watch::Sender<Arc<Tables>>,
     plain_requests: mpsc::Sender<NodeRequest>,
-    /// Requests for the task that uses the WireGuard mesh. That task knows only the nodes, not the backends.
+    /// Requests for the task that uses the WireGuard mesh. That task does not know the containers' locations.
     mesh_requests: mpsc::Sender<NodeRequest>,
 }
 
@@ -65,8 +65,8 @@ struct NodeRequest {
 #[derive(Debug)]
 enum Action {
     Confirm(Condition),
-    /// Wait for the packets that the other nodes, except these, have already sent.
-    Flush(BTreeSet<IpAddr>),
+    /// Wait for the packets that the other nodes have already sent to these addresses. Skips the nodes in the set.
+    Flush(Vec<IpAddr>, BTreeSet<IpAddr>),
     /// Probe the paths to all nodes.
     Check,
 }
@@ -160,10 +160,12 @@ impl Nodes {
         }
         let unresponsive = self.confirm(Condition::Unserved, &addresses).await;
         // Packets of earlier connections may still be queued for encryption on another node. Flush them with
-        // an empty request through the mesh, whose response queues behind them. Skip the unresponsive nodes,
-        // so that a dead node costs one timeout instead of two.
-        let except = unresponsive.into_iter().map(mesh_address).collect();
-        submit_and_wait(&self.mesh_requests, Action::Flush(except)).await;
+        // a request through the mesh, whose response queues behind them. It also reaches the nodes behind NAT.
+        // Skip the unresponsive nodes, so that a dead node costs one timeout instead of two.
+        let except = BTreeSet::from_iter(unresponsive.into_iter().map(mesh_address));
+        for part in addresses.chunks(ADDRESSES_PER_REQUEST) {
+            submit_and_wait(&self.mesh_requests, Action::Flush(part.to_vec(), except.clone())).await;
+        }
     }
 
     /// Waits briefly until the nodes that share a network with these addresses route them to this node.
@@ -242,15 +244,11 @@ impl Task {
 
     fn set_tables(&mut self, tables: &Arc<Tables>) -> Input {
         let before = std::mem::replace(&mut self.tables, Arc::clone(tables));
-        let is_unaffected = self.transport == Transport::Mesh && same_nodes(&before.others, &tables.others);
-        if is_unaffected && (self.socket.is_some() || self.protocol.tunnel().is_none()) {
-            return Input::Wake;
-        }
         let tables = match self.transport {
             Transport::Plain => Arc::clone(tables),
             Transport::Mesh => Arc::new(Tables {
-                others: tables.others.inside_mesh(),
-                ..Tables::default()
+                others: match same_nodes(&before.others, &tables.others) { true => self.protocol.others().clone(), false => tables.others.inside_mesh() },
+                ..Tables::clone(tables)
             }),
         };
         let tunnel = tables.others.tunnel();
@@ -266,7 +264,7 @@ impl Task {
         let ticket = self.ticket;
         match request.action {
             Action::Confirm(about) => Input::Confirm { ticket, about },
-            Action::Flush(except) => Input::Flush { ticket, except },
+            Action::Flush(addresses, except) => Input::Flush { ticket, addresses, except },
             Action::Check => Input::Check { ticket },
         }
     }
@@ -333,9 +331,6 @@ impl Task {
         let nodes = self.by_advertised_address(nodes.into_iter().map(|node| (node, ())).collect());
         let nodes = nodes.keys();
         let (addresses, consequence) = match condition {
-            Condition::Unserved(none) if none.is_empty() => {
-                (none, "still have encrypted connections in flight to this node")
-            }
             Condition::Unserved(addresses) => (addresses, "still send connections to stopped containers"),
             Condition::Mine(addresses) => (addresses, "not reach new containers yet"),
         };

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use super::quality::{Defect, PathQuality};
 
-/// Interval between probe rounds on a path with a problem, and on all paths of a small cluster.
+/// Interval between probe rounds on a path with a problem.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval on the healthy paths of a small cluster. With the retries, a dead path shows within five seconds.
+pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// Time after which a probe counts as unacknowledged.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of consecutive unacknowledged probes after which a node is unreachable.
@@ -105,8 +107,8 @@ impl Paths {
         });
         for (rank, node) in nodes.iter().enumerate() {
             let path = self.paths.entry(*node).or_insert_with(|| Path::new(now));
-            // The intervals differ, so that the rounds are spread out. They average one round in two seconds.
-            path.idle_interval = PROBE_INTERVAL.max(Duration::from_secs((nodes.len() + 2 * rank) as u64));
+            // The intervals differ, so that the rounds are spread out. They average one round a second.
+            path.idle_interval = IDLE_INTERVAL.max(Duration::from_millis(500 * (nodes.len() + 2 * rank) as u64));
             path.down = down.contains(node);
         }
         self.schedule = self.iter().map(|(node, path)| (path.probe_at, node)).collect();
@@ -177,7 +179,7 @@ impl Path {
         Self {
             probe_at: now,
             number: 0,
-            idle_interval: PROBE_INTERVAL,
+            idle_interval: IDLE_INTERVAL,
             down: false,
             missed_probes: 0,
             since: now,
@@ -190,6 +192,14 @@ impl Path {
             quality: PathQuality::default(),
             check_rounds: 0,
         }
+    }
+
+    /// Records a message from the node. If it was unreachable and silent, it may be back, so it is probed at once.
+    pub(super) fn record_message(&mut self, now: Instant) {
+        if self.is_unreachable() && self.received_at.is_none_or(|at| at <= self.since) {
+            self.probe_at = self.probe_at.min(now + CHECK_ROUND_INTERVAL);
+        }
+        (self.received_at, self.late) = (Some(now), false);
     }
 
     /// Returns whether requests wait for this node.
@@ -225,7 +235,7 @@ impl Path {
             self.quality = PathQuality::default();
             self.probe_at = now
                 + if self.down {
-                    self.idle_interval
+                    self.idle_interval.max(PROBE_INTERVAL)
                 } else {
                     PROBE_INTERVAL
                 };

@@ -64,8 +64,9 @@ pub(super) enum Input {
     Message { from: IpAddr, message: Message },
     /// Have the other nodes confirm a condition.
     Confirm { ticket: u64, about: Condition },
-    /// Wait for the packets that the other nodes have already sent, by having them confirm an empty condition.
-    Flush { ticket: u64, except: BTreeSet<IpAddr> },
+    /// Have the other nodes confirm that these addresses get no new connections. The responses queue behind the packets
+    /// that the nodes have already sent.
+    Flush { ticket: u64, addresses: Vec<IpAddr>, except: BTreeSet<IpAddr> },
     /// Probe all paths now.
     Check { ticket: u64 },
     /// A deadline has passed.
@@ -142,10 +143,10 @@ impl NodeProtocol {
             Input::Confirm { ticket, about } => {
                 self.start_request(ticket, about, &BTreeSet::new(), now, &mut outputs);
             }
-            Input::Flush { ticket, except } => {
+            Input::Flush { ticket, addresses, except } => {
                 self.start_request(
                     ticket,
-                    Condition::Unserved(Vec::new()),
+                    Condition::Unserved(addresses),
                     &except,
                     now,
                     &mut outputs,
@@ -175,14 +176,18 @@ impl NodeProtocol {
         self.tables.others.tunnel().copied()
     }
 
+    pub(super) fn others(&self) -> &OtherNodes {
+&self.tables.others
+}
+
     /// Returns the node whose messages come from this address.
     pub(super) fn sender(&self, address: IpAddr) -> Option<IpAddr> {
         self.senders.get(&address).copied()
     }
 
-    /// Returns the nodes that requests do not wait for.
+    /// Returns the nodes that have let a request time out, although their path is not known to be blocked.
     pub(super) fn unresponsive(&self) -> BTreeSet<IpAddr> {
-        let paths = self.paths.iter().filter(|(_, path)| !path.is_responsive());
+        let paths = self.paths.iter().filter(|(_, path)| path.late && !path.is_unreachable());
         paths.map(|(node, _)| node).collect()
     }
 
@@ -230,7 +235,7 @@ impl NodeProtocol {
 
     fn receive(&mut self, from: IpAddr, message: Message, now: Instant, outputs: &mut Vec<Output>) {
         let known = self.paths.update(from, |path| {
-            (path.received_at, path.late) = (Some(now), false);
+            path.record_message(now);
             if let Message::Heard { number, step } = message {
                 path.record_ack(number, step, now);
             }

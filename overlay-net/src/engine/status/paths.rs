@@ -18,19 +18,19 @@ pub struct Topology {
     mesh_port: Option<u16>,
     /// The number of other nodes that are not down.
     live_peers: usize,
-    /// Whether another node has a container in one of this node's unencrypted networks.
-    uses_plain_tunnel: bool,
+    /// The nodes that have a container in one of this node's unencrypted networks, or no key for the mesh.
+    plain_peers: BTreeSet<IpAddr>,
     /// The advertised address, if no link of the host has it.
     translated: Option<IpAddr>,
 }
 
 impl Topology {
     pub(super) fn of(others: &OtherNodes, observed: &Observed) -> Self {
-        let has_containers = |node| others.nodes.get(node).is_some_and(|it| !it.is_empty());
+        let has_containers = |node: &IpAddr| others.nodes.get(node).is_some_and(|it| !it.is_empty());
         Self {
             mesh_port: others.mesh.map(|mesh| mesh.port),
             live_peers: others.nodes.len().saturating_sub(others.down.len()),
-            uses_plain_tunnel: others.nodes.keys().any(has_containers),
+            plain_peers: others.nodes.keys().copied().filter(|it| has_containers(it) || !others.keys.contains_key(it)).collect(),
             translated: others
                 .tunnel()
                 .filter(|it| plan::tunnel::is_translated(it, observed))
@@ -49,14 +49,21 @@ impl NetStatus {
         (1..=blocked.count()).contains(&self.topology.live_peers)
     }
 
+    /// Returns the blocked paths that traffic depends on. NAT blocks the plain tunnel, which encrypted networks do not need.
+    pub fn blocked_paths(&self) -> impl Iterator<Item = (&SocketAddr, &Unreachable)> {
+        let is_needed = |node: IpAddr| self.topology.plain_peers.contains(&node) || !self.mesh_reaches(node);
+        self.unreachable.iter().filter(move |(path, _)| is_needed(path.ip()))
+    }
+
+    fn mesh_reaches(&self, node: IpAddr) -> bool {
+        self.topology.mesh_port.is_some_and(|port| !self.unreachable.contains_key(&(node, port).into()))
+    }
+
     pub(super) fn path_problems(&self) -> Vec<Problem> {
         let topology = &self.topology;
-        let unreachable = self.unreachable.iter().map(|(node, silence)| {
+        let unreachable = self.blocked_paths().map(|(node, silence)| {
             let mut problem = unreachable_problem(*node, *silence);
-            if topology
-                .mesh_port
-                .is_some_and(|port| !self.unreachable.contains_key(&(node.ip(), port).into()))
-            {
+if self.mesh_reaches(node.ip()) {
                 problem.remedy +=
                     "; if either is behind NAT, forward the port to it and advertise its public address";
             }
@@ -65,7 +72,7 @@ impl NetStatus {
         // The mesh's measurements differ only by its overhead. On a narrow link, the plain tunnel keeps the minimum that
         // IPv6 needs, which matters only to unencrypted networks.
         let narrow = self.path_mtus.iter().filter(|(node, [_, mtu])| {
-            !is_mesh_address(**node) && (*mtu > plan::tunnel::MIN_MTU || topology.uses_plain_tunnel)
+            !is_mesh_address(**node) && (*mtu > plan::tunnel::MIN_MTU || topology.plain_peers.contains(node))
         });
         // The tunnel and the mesh usually share a path, so report each node once.
         let degraded = BTreeSet::from_iter(self.degraded.iter().map(|(node, defect)| (node.ip(), *defect)));
@@ -80,7 +87,7 @@ impl NetStatus {
             .chain(
                 topology
                     .translated
-                    .filter(|_| !self.unreachable.is_empty())
+                    .filter(|_| self.blocked_paths().next().is_some())
                     .map(address_problem),
             )
             .collect()

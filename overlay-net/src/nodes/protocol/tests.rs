@@ -6,7 +6,7 @@ use super::{
 };
 use crate::address::Addresses;
 use crate::desired::{Group, Network, Tables, Tunnel};
-use crate::nodes::paths::{PROBE_INTERVAL, PROBE_TIMEOUT};
+use crate::nodes::paths::{IDLE_INTERVAL, PROBE_INTERVAL, PROBE_TIMEOUT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -196,7 +196,7 @@ fn discovers_path_mtu() {
         [Output::MtuReductions(BTreeMap::from([(NODE, MTU_STEPS[3])]))]
     );
     assert!(
-        now > start + PROBE_INTERVAL,
+        now > start + IDLE_INTERVAL,
         "a measured path is probed at the normal interval"
     );
     let (outputs, _) = rounds(&mut protocol, &ALL, now);
@@ -367,7 +367,7 @@ fn timeout_starts_a_probe_round_only_for_a_silent_node() {
         let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
         protocol.handle(tables(&[]), start);
         let (_, next_round) = rounds(&mut protocol, &ALL, start);
-        let (start, about) = (next_round - PROBE_INTERVAL / 2, Condition::Unserved(vec![TASK]));
+        let (start, about) = (next_round - IDLE_INTERVAL / 2, Condition::Unserved(vec![TASK]));
         protocol.handle(Input::Confirm { ticket: 1, about }, start);
         if is_heard {
             protocol.handle(
@@ -395,14 +395,14 @@ fn late_acknowledgement_ends_the_retries() {
     for step in ALL {
         protocol.handle(incoming(Message::Heard { number, step }), now);
     }
-    assert_eq!(protocol.next_deadline(), Some(now + PROBE_INTERVAL));
+    assert_eq!(protocol.next_deadline(), Some(now + IDLE_INTERVAL));
 }
 
 #[test]
 fn flush_skips_excepted_nodes() {
     let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
     protocol.handle(tables(&[]), now);
-    let flush = |ticket, except| Input::Flush { ticket, except };
+    let flush = |ticket, except| Input::Flush { ticket, addresses: Vec::new(), except };
     assert_eq!(
         protocol.handle(flush(1, [NODE].into()), now),
         [Output::Done { ticket: 1 }]
