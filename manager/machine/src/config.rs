@@ -14,6 +14,10 @@ pub const TICK: Duration = Duration::from_millis(50);
 pub(crate) const ELECTION_TICKS: usize = 10;
 pub(crate) const MAX_ELECTION_TICKS: usize = 20;
 
+/// Raft's timeouts are multiplied by the seconds of the cluster's heartbeat period, up to this factor. An election then
+/// still ends within the ten seconds for which a forwarded request waits.
+pub(crate) const MAX_SLOWDOWN: u32 = 5;
+
 /// 100 ms, so that five heartbeats fit in the shortest election timeout.
 pub(crate) const HEARTBEAT_TICKS: usize = 2;
 

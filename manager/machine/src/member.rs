@@ -31,6 +31,8 @@ pub(crate) struct RaftMember {
     held: VecDeque<(u64, Vec<Message>)>,
     /// Ticks since the current synced write began.
     write_ticks: usize,
+    /// The ticks since the last one that reached Raft.
+    skipped_ticks: u32,
     /// The number of the last `Ready`.
     last_ready: u64,
     timeouts: ElectionTimeouts,
@@ -135,6 +137,7 @@ impl RaftMember {
             },
             held: VecDeque::new(),
             write_ticks: 0,
+skipped_ticks: 0,
             last_ready: 0,
             timeouts: ElectionTimeouts {
                 seed: config.seed,
@@ -196,7 +199,11 @@ impl RaftMember {
 
     /// Advances Raft's clock, except while a snapshot is being written. Raft cannot campaign then, because it
     /// would look up entries that the snapshot has replaced.
-    pub(crate) fn tick(&mut self) {
+    pub(crate) fn tick(&mut self, slowdown: u32) {
+ self.skipped_ticks = (self.skipped_ticks + 1) % slowdown;
+ if self.skipped_ticks > 0 {
+ return;
+}
         self.write_ticks += usize::from(self.is_writing());
         if self.applied_early.is_none() {
             self.node.tick();

@@ -130,7 +130,7 @@ impl StateMachine {
         match self.next_step(change, force, now) {
             Ok(ChangeStep::Propose) => self.propose_members(token, change, force),
             Ok(ChangeStep::Await { needed }) => {
-                let timeout = u64::try_from(PEER_TIMEOUT.as_nanos()).unwrap_or(u64::MAX);
+                let timeout = u64::try_from((PEER_TIMEOUT * self.slowdown()).as_nanos()).unwrap_or(u64::MAX);
                 self.promotion = Some(Promotion {
                     token,
                     member: change.member(),
@@ -229,7 +229,7 @@ impl StateMachine {
     }
 
     pub(crate) fn is_responsive(&self, member: u64, now: Now) -> bool {
-        member == self.raft_id() || self.peers.is_responsive(member, now)
+        member == self.raft_id() || self.peers.is_responsive(member, self.slowdown(), now)
     }
 
     fn next_step(

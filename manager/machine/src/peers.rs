@@ -46,9 +46,9 @@ impl Peers {
     }
 
     /// Returns whether a message from the member arrived within the shortest election timeout.
-    pub(crate) fn is_responsive(&self, member: u64, now: Now) -> bool {
+    pub(crate) fn is_responsive(&self, member: u64, slowdown: u32, now: Now) -> bool {
         self.silence(member, now)
-            .is_some_and(|silence| silence <= PEER_TIMEOUT)
+            .is_some_and(|silence| silence <= PEER_TIMEOUT * slowdown)
     }
 
     /// Returns the time since the member's last message, or `None` if none was ever received.

@@ -68,14 +68,14 @@ impl PendingReads {
         self.waiting.len() + requested + confirmed
     }
 
-    /// Removes and returns the reads that have timed out.
-    fn take_expired(&mut self, now: Now) -> Vec<Reader> {
+    /// Removes and returns the reads that have timed out. Twice the timeout covers the slowest election.
+    fn take_expired(&mut self, slowdown: u32, now: Now) -> Vec<Reader> {
         let request = self.request.iter_mut().map(|request| &mut request.readers);
         let confirmed = self.confirmed.iter_mut().map(|(_, readers)| readers);
         request
             .chain(confirmed)
             .chain([&mut self.waiting])
-            .flat_map(|readers| readers.extract_if(.., move |reader| now.since(reader.since) >= READ_TIMEOUT))
+            .flat_map(|readers| readers.extract_if(.., move |reader| now.since(reader.since) >= READ_TIMEOUT * slowdown.min(2)))
             .collect()
     }
 
@@ -114,7 +114,7 @@ impl StateMachine {
 
     /// Sends or retries the read index request, and fails reads that have timed out.
     pub(crate) fn request_read_index(&mut self, now: Now) {
-        for reader in self.reads.take_expired(now) {
+        for reader in self.reads.take_expired(self.slowdown(), now) {
             self.reply_to_read(reader.token, Err(ReadError::NoLeader));
         }
         if self.is_sole_leader() {
