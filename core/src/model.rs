@@ -106,7 +106,7 @@ pub use standalone::{
 pub use task::HEALTHY;
 pub(crate) use task::SCALED_TO_ZERO;
 pub use task::{
-    CONTAINER_LOST, DesiredState, KILLED_BY_USER, NODE_DISK_BROKEN, NODE_DOWN, OUT_OF_MEMORY, RestartHistory,
+    CONTAINER_LOST, STOPPED_WITH_NODE, DesiredState, KILLED_BY_USER, NODE_DISK_BROKEN, NODE_DOWN, OUT_OF_MEMORY, RestartHistory,
     Slot, Task, TaskState, TaskStatus, UNHEALTHY,
 };
 pub use time::{Timestamp, WallTime};

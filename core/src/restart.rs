@@ -4,7 +4,7 @@
 //! leader decides the same way. Called by the slot orchestrator.
 
 use crate::model::{
-    CONTAINER_LOST, KILLED_BY_USER, RestartCondition, RestartHistory, RestartPolicy, Task, TaskState,
+CONTAINER_LOST, STOPPED_WITH_NODE, KILLED_BY_USER, RestartCondition, RestartHistory, RestartPolicy, Task, TaskState,
     Timestamp,
 };
 use std::time::Duration;
@@ -88,13 +88,13 @@ pub fn ended_by_itself(task: &Task) -> bool {
     matches!(
         task.status.state,
         TaskState::Complete | TaskState::Failed | TaskState::Rejected
-    )
+    ) || was_lost(task)
 }
 
 /// Returns whether the task ended because its node was restarted. That does not count as a failed attempt.
 pub fn was_lost(task: &Task) -> bool {
     let error = task.status.error.as_deref();
-    task.status.state == TaskState::Failed && error.is_some_and(|error| error.starts_with(CONTAINER_LOST))
+(task.status.state == TaskState::Failed && error.is_some_and(|error| error.starts_with(CONTAINER_LOST))) || (task.status.state == TaskState::Shutdown && task.status.message == STOPPED_WITH_NODE)
 }
 
 fn exhausted(policy: &RestartPolicy, task: &Task) -> bool {

@@ -23,6 +23,9 @@ pub const HEALTHY: &str = "healthy";
 /// Prefix of the error of a task whose container did not survive a reboot or `shoald down`.
 pub const CONTAINER_LOST: &str = "its container is gone";
 
+/// The message of a task that exited within its grace period while its node shut down.
+pub const STOPPED_WITH_NODE: &str = "stopped because its node was shut down";
+
 /// Status message of a standalone container's task that exited after a user sent it a terminating signal. The
 /// restart policy does not apply to it.
 pub const KILLED_BY_USER: &str = "ended by a user's signal";

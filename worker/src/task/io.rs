@@ -192,7 +192,7 @@ impl Report {
         let (attempt, hooks) = match origin {
             Origin::Fresh => (0, HooksRun::default()),
             Origin::Ended(report) => return report.clone(),
-            Origin::Lost { attempt } => (*attempt, HooksRun::default()),
+            Origin::Lost { attempt } | Origin::Stopped { attempt, .. } => (*attempt, HooksRun::default()),
             Origin::Adopted { attempt, hooks, .. } => (*attempt, *hooks),
         };
         Self {
