@@ -51,6 +51,9 @@ pub struct Membership {
     /// cluster has not confirmed them yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suggested_managers: Vec<String>,
+    /// The last address that the cluster has listed for this node's manager. A clone finds its original there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manager_address: Option<String>,
 }
 
 /// A member's membership and credentials.
@@ -124,6 +127,7 @@ impl Membership {
             data_path: None,
             interfaces: BTreeMap::new(),
             suggested_managers: Vec::new(),
+manager_address: None,
         }
     }
 

@@ -6,6 +6,7 @@
 
 mod autolock;
 mod certificates;
+mod cloned;
 mod container_cache;
 mod enrollment;
 mod implicit;
@@ -122,6 +123,8 @@ pub enum RolesError {
     Member { cluster: ClusterId },
     #[error("this node is already joining or creating a cluster")]
     Busy,
+    #[error("this machine is a clone of another node")]
+    Cloned,
     #[error(transparent)]
     Join(#[from] JoinError),
     #[error(transparent)]

@@ -94,8 +94,8 @@ enum ExitKind {
     Failure,
     /// The cluster removed this manager from Raft. The node learns its new role shortly.
     Demoted,
-    /// The cluster was recovered without this manager, so it must not serve its state. The node learns its
-    /// new role from the current managers.
+    /// The cluster was recovered without this manager, or it is a clone, so it must not serve its state. The node
+    /// learns its new role from the current managers.
     Superseded,
 }
 
@@ -113,6 +113,7 @@ impl ManagerExit {
     pub(super) fn from_start_error(error: &RolesError) -> Self {
         let kind = match error {
             RolesError::Ended(ended) => ExitKind::from_ended(ended),
+RolesError::Cloned => ExitKind::Superseded,
             _ => ExitKind::Failure,
         };
         Self {
@@ -204,12 +205,15 @@ impl ManagerHost {
         location: &Location,
         (listener, listen): BoundListener,
     ) -> Result<RunningManager, RolesError> {
+let address = location.manager_address(listen);
+let peers = shoal_api::call::Peers::new(live, &identity.membership.cluster)?;
+self.check_not_cloned(&identity.membership, &peers, &address).await?;
         let others = identity.membership.manager_addresses().into_iter();
         let config = ManagerConfig {
             dir: self.config.state("raft"),
             credentials: identity.credentials.clone(),
             live: Arc::clone(live),
-            address: location.manager_address(listen),
+            address,
             // List the local address last, because this manager can respond only once it knows the leader.
             managers: others
                 .chain([address::local_address(listen).to_string()])

@@ -153,3 +153,28 @@ fn a_clone_never_takes_the_place_of_its_original() -> Result<()> {
     hosts.push(clone);
     finish(hosts)
 }
+
+#[test]
+fn the_clone_of_a_manager_starts_no_manager() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &[])?;
+    let mut clone = lan.host("two")?;
+    clone.kill_daemon()?;
+    let [from, to] = [&hosts[0], &clone].map(|host| host.external_path(&host.state_dir()));
+    until("the manager's address to be stored", WAIT_TIMEOUT, || {
+        ensure!(std::fs::read_to_string(from.join("node/node.json"))?.contains("198.51.100.11"));
+        Ok(())
+    })?;
+    for file in ["node/node.json", "node/key.pem", "node/cert.pem", "node/ca.pem", "raft"] {
+        let mut copy = std::process::Command::new("cp");
+        ensure!(copy.arg("-aT").args([from.join(file), to.join(file)]).status()?.success());
+    }
+    clone.spawn_daemon()?;
+    wait_output(&clone, "cluster info", "a clone of the manager that runs at 198.51.100.11")?;
+    clone.shoal_fails(1, &["network", "create", "blue"])?;
+    clone.shoal(&["cluster", "leave"])?;
+    super::join(&clone, &hosts[0], "worker")?;
+    wait_nodes(&hosts[0], 2)?;
+    hosts.push(clone);
+    finish(hosts)
+}
