@@ -46,6 +46,8 @@ pub struct HostOptions {
     pub daemon_args: Vec<String>,
     /// Size of a dedicated disk for the state, such as `64m`. By default the machine's disk is used.
     pub disk: Option<&'static str>,
+    /// Whether that disk is ext4 on a loop device, which can be frozen, instead of a tmpfs.
+    pub ext4: bool,
     /// State directory on the host. By default a path unique to this host.
     pub state_dir: Option<&'static str>,
     /// Clock offset from the machine, such as `+80d` or `-1d`. `set_clock` changes it.
@@ -66,6 +68,7 @@ impl Default for HostOptions {
             dev: true,
             daemon_args: Vec::new(),
             disk: None,
+            ext4: false,
             state_dir: None,
             clock: None,
         }
@@ -106,7 +109,7 @@ impl Host {
         let dir = tempfile::Builder::new()
             .prefix("shoal-test-")
             .tempdir_in("/var/tmp")?;
-        let root = RootFileSystem::new(dir.path(), options.disk)?;
+        let root = RootFileSystem::new(dir.path(), options.disk, options.ext4)?;
         let host = Self {
             name: name.to_owned(),
             holder: boot(&root, name)?,
@@ -140,6 +143,23 @@ impl Host {
         // `dd` is expected to fail once the disk is full.
         fill.stderr(Stdio::null()).status()?;
         Ok(())
+    }
+
+    /// Blocks all writes to the dedicated disk while `during` runs.
+    pub fn with_frozen_disk(&self, during: impl FnOnce() -> Result<()>) -> Result<()> {
+        ensure!(
+            self.options.disk.is_some() && self.options.ext4,
+            "only a dedicated ext4 disk can be frozen"
+        );
+        let disk = self.disk().display().to_string();
+        ensure!(
+            self.run("findmnt", &format!("-no SOURCE {disk}"))?
+                .starts_with("/dev/loop")
+        );
+        self.run("fsfreeze", &format!("--freeze {disk}"))?;
+        let result = during();
+        self.run("fsfreeze", &format!("--unfreeze {disk}"))?;
+        result
     }
 
     pub fn free_disk(&self) -> Result<()> {

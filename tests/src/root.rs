@@ -24,8 +24,8 @@ pub(crate) struct RootFileSystem {
 
 impl RootFileSystem {
     /// Creates a root file system that has the real machine's `dir` at the same path. If `disk_size` is set,
-    /// a tmpfs of that size is mounted on `dir/disk`.
-    pub(crate) fn new(dir: &Path, disk_size: Option<&str>) -> Result<Self> {
+    /// a tmpfs or ext4 of that size is mounted on `dir/disk`.
+    pub(crate) fn new(dir: &Path, disk_size: Option<&str>, ext4: bool) -> Result<Self> {
         let layers = tempfile::Builder::new()
             .prefix("shoal-root-")
             .tempdir_in("/var/tmp")?;
@@ -39,7 +39,13 @@ impl RootFileSystem {
         command.arg("--bind").args([dir, dir]).arg("--");
         let disk = dir.join("disk");
         fs::create_dir(&disk)?;
-        let setup = disk_size.map(|size| format!("mount -t tmpfs -o size={size} disk {}", disk.display()));
+        let setup = disk_size.map(|size| match ext4 {
+            true => format!(
+                "mkfs.ext4 -q {0}.img {size} >/dev/null && mount -o loop {0}.img {0}",
+                disk.display()
+            ),
+            false => format!("mount -t tmpfs -o size={size} disk {}", disk.display()),
+        });
         Ok(Self {
             mounts: NamespaceHolder::start_with(&mut command, &setup.unwrap_or_default())?,
             _layers: layers,

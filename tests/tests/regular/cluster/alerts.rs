@@ -3,10 +3,10 @@
 use super::{cluster, finish, leader, named};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use shoal_tests::{Host, Lan, WAIT_TIMEOUT, until};
+use shoal_tests::{Host, Lan, WAIT_TIMEOUT, receive_http, until};
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{BufRead as _, BufReader, Write as _},
     net::TcpStream,
     process::Output,
     sync::mpsc::{self, Receiver},
@@ -27,22 +27,6 @@ fn serve(
         drop(messages.send(receive(&stream)))
     })?;
     Ok(received)
-}
-
-fn receive_http(mut stream: &TcpStream) -> Result<String> {
-    let mut reader = BufReader::new(stream);
-    let head = Vec::from_iter(
-        (&mut reader)
-            .lines()
-            .map_while(Result::ok)
-            .take_while(|it| !it.is_empty()),
-    );
-    let length = head
-        .iter()
-        .find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
-    let body = std::io::read_to_string(reader.take(length.unwrap_or(0)))?;
-    stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n")?;
-    Ok(body)
 }
 
 fn receive_mail(mut stream: &TcpStream) -> Result<String> {

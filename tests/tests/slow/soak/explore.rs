@@ -83,8 +83,12 @@ impl Round {
     fn run(&self) -> Result<()> {
         let seed = self.seed;
         report(&format!("seed {seed}, managers: {}", self.managers));
+        let has_faults = self
+            .steps
+            .iter()
+            .any(|it| matches!(it.action, steps::Action::Break(_)));
         let mut testbed =
-            Testbed::start(self.managers).with_context(|| format!("seed {seed}: no cluster"))?;
+            Testbed::start(self.managers, has_faults).with_context(|| format!("seed {seed}: no cluster"))?;
         let mut begun = 0;
         if let Err(error) = self.operate(&mut testbed, &mut begun) {
             testbed.record_state();

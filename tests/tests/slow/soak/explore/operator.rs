@@ -5,7 +5,7 @@ use super::{
     model::Model,
     project::{DATABASE, Project, STACK, Service, Version},
     records::Period,
-    steps::{Action, Edit, Restore, Role, Step},
+    steps::{Action, Edit, Fault, Restore, Role, Step},
     testbed::{NODES, Outcome, PROJECT, Testbed, address},
     workload::Writer,
 };
@@ -28,6 +28,8 @@ pub(super) struct Operator<'a> {
     project: Project,
     /// The last version number that an edit has used.
     version: u32,
+    /// Whether all steps so far were routine work, which must cause no alert.
+    is_routine: bool,
 }
 
 impl<'a> Operator<'a> {
@@ -46,6 +48,7 @@ impl<'a> Operator<'a> {
             copies: 0,
             project: project.clone(),
             version: 1,
+            is_routine: true,
         };
         let outcome = operator.deploy(Role::Admin, &project)?;
         ensure!(outcome.has_succeeded, "{}", outcome.stderr);
@@ -61,6 +64,17 @@ impl<'a> Operator<'a> {
         ensure!(
             !(is_forbidden && outcome.has_succeeded),
             "only administrators may do this"
+        );
+        self.is_routine &= matches!(
+            step.action,
+            Action::Deploy(_) | Action::Rollback(_) | Action::Prune | Action::Backup(_) | Action::Move
+        );
+        // The test machine's own disk may be filling up.
+        let mut alerts = self.testbed.webhook.problems();
+        alerts.retain(|it| !text(it, "cause").contains("% full"));
+        ensure!(
+            !self.is_routine || alerts.is_empty(),
+            "a healthy cluster sent {alerts:?}"
         );
         let waits_for_stack = matches!(step.action, Action::Deploy(_) | Action::Rollback(_));
         self.check_services(waits_for_stack && outcome.has_succeeded)
@@ -113,7 +127,7 @@ impl<'a> Operator<'a> {
             Action::Reboot => self.reboot(&[self.node_of(service)?]),
             Action::RebootAll => self.reboot(&self.testbed.powered()),
             Action::PowerOff => self.power_off(service),
-            Action::CutDataPath => self.cut_data_path(service),
+            Action::Break(fault) => self.break_node(service, fault),
             Action::Repair => self.repair(),
         }
     }
@@ -392,22 +406,31 @@ impl<'a> Operator<'a> {
         Ok(Outcome::done())
     }
 
-    /// Drops a node's UDP until `status` names the cause, and waits for the node to recover.
-    fn cut_data_path(&mut self, service: &str) -> Result<Outcome> {
+    /// Keeps a fault on a node until an alert names the cause, and waits for the node to recover.
+    fn break_node(&mut self, service: &str, fault: Fault) -> Result<Outcome> {
         self.repair()?;
         let node = self.node_of(service)?;
         let (host, name) = (&self.testbed.hosts[node], NODES[node]);
-        self.testbed.note(&format!("drop UDP on {name}"));
-        host.drop_udp()?;
-        until("status to name the fault", RECOVERY_TIMEOUT, || {
-            let status = String::from_utf8(self.testbed.hosts[0].shoal_output(&["status"])?.stdout)?;
-            ensure!(
-                status.contains(&format!("node {name}: data-path-dead")),
-                "{status}"
-            );
-            Ok(())
-        })?;
-        host.allow_udp()?;
+        let kind = match fault {
+            Fault::DataPath => "data-path-dead",
+            Fault::FullDisk => "disk-full",
+            Fault::FrozenDisk => "disk-frozen",
+        };
+        let id = format!("node {name}: {kind}");
+        self.testbed.note(&id);
+        let alert = || self.testbed.webhook.wait(&id, true);
+        match fault {
+            Fault::DataPath => host
+                .drop_udp()
+                .and_then(|()| alert())
+                .and_then(|()| host.allow_udp()),
+            Fault::FullDisk => host
+                .fill_disk()
+                .and_then(|()| alert())
+                .and_then(|()| host.free_disk()),
+            Fault::FrozenDisk => host.with_frozen_disk(alert),
+        }?;
+        self.testbed.webhook.wait(&id, false)?;
         until("the nodes to be healthy", RECOVERY_TIMEOUT, || {
             let rows = self.testbed.list("node ls")?;
             ensure!(

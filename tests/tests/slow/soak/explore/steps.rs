@@ -40,10 +40,17 @@ pub(super) enum Action {
     Reboot,
     RebootAll,
     PowerOff,
-    /// Drops a node's UDP traffic for a while.
-    CutDataPath,
+    /// Breaks a part of a node until the alert arrives.
+    Break(Fault),
     /// Powers on and activates all nodes.
     Repair,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fault {
+    DataPath,
+    FullDisk,
+    FrozenDisk,
 }
 
 /// The change to the project before a deploy.
@@ -76,7 +83,7 @@ enum Target {
 }
 
 /// Each action with its name in a script, its target and its relative frequency.
-const ACTIONS: [(Action, &str, Target, usize); 28] = [
+const ACTIONS: [(Action, &str, Target, usize); 30] = [
     (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
     (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
     (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
@@ -128,7 +135,9 @@ const ACTIONS: [(Action, &str, Target, usize); 28] = [
     (Action::Reboot, "reboot", Target::Any, 3),
     (Action::RebootAll, "reboot-all", Target::Nothing, 1),
     (Action::PowerOff, "power-off", Target::Any, 3),
-    (Action::CutDataPath, "cut-data-path", Target::Any, 0),
+    (Action::Break(Fault::DataPath), "cut-data-path", Target::Any, 0),
+    (Action::Break(Fault::FullDisk), "fill-disk", Target::Any, 0),
+    (Action::Break(Fault::FrozenDisk), "freeze-disk", Target::Any, 0),
     (Action::Repair, "repair", Target::Nothing, 0),
 ];
 
@@ -189,12 +198,12 @@ pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<
         if matches!(action, Action::Restore(_)) && !backed_up.contains(service) {
             action = Action::Backup("pause");
         }
-        // It takes most of a minute, so it replaces only the reboots in the second half of a long round.
+        // It takes two minutes, so it replaces only the reboots in the second half of a long round.
         if action == Action::Reboot && steps.len() >= super::STEPS / 2 {
-            action = Action::CutDataPath;
+            action = Action::Break(pick(dice, &[Fault::DataPath, Fault::FullDisk, Fault::FrozenDisk]));
         }
         let is_operator = match action {
-            Action::Reboot | Action::RebootAll | Action::PowerOff | Action::CutDataPath | Action::Repair => {
+            Action::Reboot | Action::RebootAll | Action::PowerOff | Action::Break(_) | Action::Repair => {
                 false
             }
             _ if action.needs_admin() => dice.roll(10) == 0,

@@ -6,7 +6,7 @@ use super::{
 };
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, Lan, cluster, finish, folder_store, json_lines, until};
+use shoal_tests::{Host, HostOptions, Lan, Webhook, cluster_with, finish, folder_store, json_lines, until};
 use std::{
     cell::RefCell,
     fmt,
@@ -26,6 +26,7 @@ pub(super) struct Testbed {
     pub(super) hosts: Vec<Host>,
     pub(super) client: Host,
     pub(super) lan: Lan,
+    pub(super) webhook: Webhook,
     pub(super) managers: usize,
     /// The index of the node that is powered off.
     pub(super) off: Option<usize>,
@@ -66,9 +67,17 @@ impl fmt::Display for Outcome {
 }
 
 impl Testbed {
-    pub(super) fn start(managers: usize) -> Result<Self> {
+    pub(super) fn start(managers: usize, has_disks: bool) -> Result<Self> {
         let lan = Lan::new()?;
-        let hosts = cluster(&lan, &NODES[..managers], &NODES[managers..])?;
+        let options = HostOptions {
+            disk: has_disks.then_some("768m"),
+            ext4: true,
+            ..HostOptions::default()
+        };
+        let hosts = cluster_with(&lan, &NODES[..managers], &NODES[managers..], &options)?;
+        let webhook = Webhook::start(&lan)?;
+        hosts[0].write_file("/srv/webhook", webhook.url())?;
+        hosts[0].shoal(&["alert", "add", "hook", "--url-file=/srv/webhook"])?;
         folder_store(&hosts)?;
         let client = lan.client("client")?;
         let create = format!("user create operator --role operator --stack {STACK} --host *.{STACK}.test");
@@ -82,6 +91,7 @@ impl Testbed {
             hosts,
             client,
             lan,
+            webhook,
             managers,
             off: None,
             drained: None,

@@ -1,0 +1,159 @@
+//! An emulated Debian server on a test's switch, with its own kernel, systemd, cgroup v2 and two disks.
+//!
+//! Unlike a `Host`, it loses its page cache in a power cut. It needs no KVM, and is slow enough to need optimised programs.
+
+use crate::{Lan, Netns, dist, until};
+use anyhow::{Context, Result, ensure};
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+/// Covers the slowest shutdown in the tests and the next boot.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Size of the second disk, `/dev/vdb`, which starts empty.
+const DATA_DISK_BYTES: u64 = 4 << 30;
+
+#[derive(Debug)]
+pub struct Machine {
+    pub name: String,
+    pub address: String,
+    number: u8,
+    switch: Netns,
+    dir: tempfile::TempDir,
+    emulator: Option<Child>,
+}
+
+impl Machine {
+    /// Creates a machine and turns it on. `number`, from 11 to 19, is the last byte of its address.
+    pub fn start(lan: &Lan, name: &str, number: u8) -> Result<Self> {
+        output(Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/machine-image")).arg(image()))?;
+        let dir = tempfile::Builder::new()
+            .prefix("shoal-machine-")
+            .tempdir_in("/var/tmp")?;
+        output(Command::new("cp").args([image().join("disk"), dir.path().join("root")]))?;
+        File::create(dir.path().join("data"))?.set_len(DATA_DISK_BYTES)?;
+        lan.net.run("ip", &format!("tuntap add tap{number} mode tap"))?;
+        lan.net
+            .run("ip", &format!("link set tap{number} master lan up"))?;
+        let mut machine = Self {
+            name: name.to_owned(),
+            address: format!("198.51.100.{number}"),
+            number,
+            switch: lan.net.try_clone()?,
+            dir,
+            emulator: None,
+        };
+        machine.power_on()?;
+        Ok(machine)
+    }
+
+    pub fn power_on(&mut self) -> Result<()> {
+        let (name, number) = (&self.name, self.number);
+        let hardware = format!(
+            "-nodefaults -display none -accel tcg -cpu Westmere -m 1536 -serial file:console -device virtio-rng-pci \
+             -drive if=virtio,format=raw,file=root -drive if=virtio,format=raw,file=data \
+             -netdev tap,id=lan,ifname=tap{number},script=no,downscript=no \
+             -device virtio-net-pci,netdev=lan,romfile=,mac=02:00:00:00:00:{number}"
+        );
+        let mut command = Command::new("qemu-system-x86_64");
+        command
+            .current_dir(self.dir.path())
+            .args(hardware.split_whitespace());
+        command
+            .arg("-kernel")
+            .arg(image().join("kernel"))
+            .arg("-initrd")
+            .arg(image().join("initrd"));
+        command.arg("-append").arg(format!(
+            "systemd.hostname={name} root=/dev/vda rw quiet console=ttyS0 mitigations=off"
+        ));
+        self.emulator = Some(self.switch.inside(|| command.stdin(Stdio::null()).spawn())??);
+        Ok(())
+    }
+
+    /// Cuts the power. Only writes that have reached a disk survive.
+    pub fn power_off(&mut self) -> Result<()> {
+        // This fails if there is no shared connection.
+        drop(self.ssh().args(["-O", "exit"]).output());
+        let mut emulator = self.emulator.take().context("the machine is off")?;
+        emulator.kill()?;
+        Ok(emulator.wait().map(drop)?)
+    }
+
+    /// Waits until the machine accepts commands, and returns the id of its boot.
+    pub fn wait_booted(&self) -> Result<String> {
+        until("the machine to boot", BOOT_TIMEOUT, || {
+            self.run("cat /proc/sys/kernel/random/boot_id")
+        })
+    }
+
+    /// Reboots through systemd, and waits for the next boot.
+    pub fn reboot(&self) -> Result<()> {
+        let before = self.wait_booted()?;
+        // The connection may end before the command does.
+        drop(self.run("systemctl reboot"));
+        until("the next boot", BOOT_TIMEOUT, || {
+            ensure!(self.wait_booted()? != before);
+            Ok(())
+        })
+    }
+
+    /// Runs a shell script as root, which must succeed, and returns its trimmed output.
+    pub fn run(&self, script: &str) -> Result<String> {
+        self.run_with(script, Stdio::null())
+    }
+
+    /// Runs a script with a file of the test as its input.
+    pub fn feed(&self, script: &str, input: &Path) -> Result<String> {
+        self.run_with(
+            script,
+            File::open(input)
+                .with_context(|| input.display().to_string())?
+                .into(),
+        )
+    }
+
+    fn run_with(&self, script: &str, input: Stdio) -> Result<String> {
+        let mut command = self.ssh();
+        command.arg(format!("set -e; {script}")).stdin(input);
+        self.switch
+            .inside(|| output(&mut command))?
+            .with_context(|| format!("{}: {script}", self.name))
+    }
+
+    fn ssh(&self) -> Command {
+        let options = "BatchMode=yes StrictHostKeyChecking=no UserKnownHostsFile=/dev/null LogLevel=error ConnectTimeout=30 \
+                       ServerAliveInterval=10 ControlMaster=auto ControlPersist=600 KexAlgorithms=curve25519-sha256";
+        let mut command = Command::new("ssh");
+        command.args(options.split_whitespace().flat_map(|option| ["-o", option]));
+        command
+            .arg("-i")
+            .arg(image().join("key"))
+            .arg("-S")
+            .arg(self.dir.path().join("ssh"));
+        command.args(["-F", "none", "-l", "root", &self.address]);
+        command
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        // The machine may be off already.
+        drop(self.power_off());
+    }
+}
+
+fn image() -> PathBuf {
+    dist().join("../machine")
+}
+
+fn output(command: &mut Command) -> Result<String> {
+    let output = command.output()?;
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    ensure!(output.status.success(), "{}\n{stdout}{stderr}", output.status);
+    Ok(stdout.trim().to_owned())
+}
