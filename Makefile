@@ -62,9 +62,10 @@ test-all: deny
 	@scripts/setup $(TEST_PACKAGES) websocketd
 	$(CARGO) xtask ci --all
 
-# What a release needs besides `test-all`: packages, `cargo install`, both emulated machines, the clients and the upgrade.
+# What a release needs besides `test-all`: packages, `cargo install`, emulated servers, the clients and the upgrade.
 test-release:
-	@scripts/setup $(TEST_PACKAGES) systemd
+	@scripts/setup $(TEST_PACKAGES) systemd qemu-system-x86 mmdebstrap openssh-client
+	$(MAKE) package ARCH=amd64
 	$(CARGO) xtask build --dev
 	$(CARGO) xtask image
 	$(CARGO) xtask hosts --release

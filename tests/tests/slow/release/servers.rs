@@ -1,0 +1,131 @@
+//! Three emulated Debian servers with the .deb: routine work, an orderly reboot, power cuts and a failing disk.
+
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{Lan, Machine, Webhook, busybox_archive, dist, until};
+use std::{fs, path::Path, process::Command, time::Duration};
+
+/// Emulated machines need a minute for what takes a real one seconds.
+const TIMEOUT: Duration = Duration::from_secs(400);
+
+/// The database needs longer to stop than systemd's default of 90 seconds.
+const STACK: &str = r#"
+services:
+  web:
+    image: busybox:1
+    command: httpd -f -h /etc
+    init: true
+    ports: ["8080:80"]
+    deploy: {replicas: 3}
+  db:
+    image: shoal-example/postgres:1
+    volumes: [data:/var/lib/postgresql/data]
+    stop_grace_period: 3m
+    pre_stop:
+      - command: [psql, -c, "select pg_sleep(100)", -c, "insert into log values ('hook')"]
+    deploy: {placement: {constraints: [node.hostname==two]}}
+volumes:
+  data:
+"#;
+
+/// Puts the state on the second disk. With `nofail`, only the unit's own dependency waits for it.
+const INSTALL: &str = "cat >shoal.deb; mkfs.ext4 -q /dev/vdb; mkdir /var/lib/shoal
+    echo '/dev/vdb /var/lib/shoal ext4 nofail,errors=remount-ro 0 2' >>/etc/fstab
+    systemctl daemon-reload; dpkg -i shoal.deb; mountpoint /var/lib/shoal; test -e /sys/fs/cgroup/cgroup.controllers";
+
+#[test]
+fn servers_keep_every_commit_and_alert_only_on_faults() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut machines = [
+        Machine::start(&lan, "one", 11)?,
+        Machine::start(&lan, "two", 12)?,
+        Machine::start(&lan, "three", 13)?,
+    ];
+    operate(&lan, &mut machines).with_context(|| {
+        let logs = machines
+            .iter()
+            .map(|it| it.run("journalctl -u shoald -n 40").unwrap_or_default());
+        Vec::from_iter(logs).join("\n")
+    })
+}
+
+fn operate(lan: &Lan, machines: &mut [Machine; 3]) -> Result<()> {
+    let webhook = Webhook::start(lan)?;
+    install(machines)?;
+    let [one, two, three] = &*machines;
+    one.run(&format!(
+        "echo {} | shoal alert add hook --url-file -",
+        webhook.url()
+    ))?;
+    one.run(&format!("shoal stack deploy -c - shop <<'END'{STACK}END"))?;
+    wait_healthy(lan, machines)?;
+    sql(two, "create table log (event text)")?;
+
+    one.run("shoal node update --availability drain three; shoal service update --force shop_web")?;
+    machines
+        .iter()
+        .try_for_each(|it| it.run("dpkg -i shoal.deb; sync").map(drop))?;
+    wait_healthy(lan, machines)?;
+    three.run("shoal node update --availability active three")?;
+    ensure!(webhook.problems().is_empty(), "{:?}", webhook.problems());
+
+    two.reboot()?;
+    wait_healthy(lan, machines)?;
+    ensure!(sql(two, "select event from log")? == "hook");
+    let tasks = one.run("shoal stack ps --no-trunc shop")?;
+    ensure!(!tasks.contains("Failed"), "{tasks}");
+
+    sql(two, "insert into log select g from generate_series(1, 999) g")?;
+    one.run("shoal network create last-write")?;
+    machines.iter_mut().try_for_each(Machine::power_off)?;
+    machines.iter_mut().try_for_each(Machine::power_on)?;
+    wait_healthy(lan, machines)?;
+    let [one, two, three] = &*machines;
+    ensure!(sql(two, "select count(*) from log")? == "1000");
+    one.run("shoal network inspect last-write")?;
+
+    three.run("echo test >/sys/fs/ext4/vdb/trigger_fs_error")?;
+    webhook.wait("node three: disk-failed", true)?;
+    three.reboot()?;
+    wait_healthy(lan, machines)
+}
+
+fn install(machines: &[Machine; 3]) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package"));
+    let output = command
+        .arg("--trial")
+        .arg(dist().join("portable-amd64"))
+        .arg(dir.path())
+        .output()?;
+    let deb = str::from_utf8(&output.stdout)?.lines().next();
+    let deb = Path::new(deb.with_context(|| format!("run `make package ARCH=amd64` first: {output:?}"))?);
+    for machine in machines {
+        machine.wait_booted()?;
+        machine.feed(INSTALL, deb)?;
+    }
+    let [one, two, three] = machines;
+    one.run("shoal cluster init --dispatcher-heartbeat 5s")?;
+    let token = one.run("shoal cluster join-token -q manager")?;
+    for machine in [two, three] {
+        machine.run(&format!("shoal cluster join --token {token} {}", one.address))?;
+    }
+    let busybox = dir.path().join("busybox.tar");
+    fs::write(&busybox, busybox_archive("amd64")?)?;
+    one.feed("shoal image load", &busybox)?;
+    two.feed("shoal image load", &dist().join("postgres.tar"))
+        .map(drop)
+}
+
+fn sql(machine: &Machine, statement: &str) -> Result<String> {
+    machine.run(&format!("shoal exec shop_db.1 psql -Atc '{statement}'"))
+}
+
+fn wait_healthy(lan: &Lan, machines: &[Machine; 3]) -> Result<()> {
+    until("a cluster without problems", TIMEOUT, || {
+        for machine in machines {
+            machine.run("shoal status")?;
+            lan.net.connect(&format!("{}:8080", machine.address))?;
+        }
+        sql(&machines[1], "select 1").map(drop)
+    })
+}
