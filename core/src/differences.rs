@@ -164,7 +164,11 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         depends_on,
         own: _,
         docker_spec: _,
-        routing: RoutingSpec { routes: _, canary, publish_from },
+        routing: RoutingSpec {
+            routes: _,
+            canary,
+            publish_from,
+        },
         automation:
             AutomationSpec {
                 schedule,
@@ -198,7 +202,7 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         (was.mounts != is.mounts, "volumes"),
         (was.health != is.health, "healthcheck"),
         (*ports != new.ports, "ports"),
-(*publish_from != new.routing.publish_from, "publish_from"),
+        (*publish_from != new.routing.publish_from, "publish_from"),
         (networks_differ, "networks"),
         (*endpoint_mode != new.endpoint_mode, "endpoint mode"),
         (*labels != new.labels, "labels"),

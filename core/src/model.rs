@@ -21,10 +21,10 @@ pub mod meta;
 pub mod network;
 pub mod node;
 pub mod payload;
+mod port_source;
 pub mod project;
 pub mod resources;
 pub mod rights;
-mod port_source;
 mod route;
 pub mod sandbox;
 mod service;
@@ -80,13 +80,13 @@ pub use node::{
 pub use payload::{
     Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
 };
+pub use port_source::{PortSource, parse_subnet};
 pub use project::{
     PROJECT_CHOSEN_LABEL, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL,
     file_identity, is_project_image, project_digest, project_stack,
 };
 pub use resources::{CpuNanos, Resources};
 pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
-pub use port_source::{PortSource, parse_subnet};
 pub use route::{
     CANARY_SLOT_BASE, CanarySpec, CanaryStatus, HttpRoute, NetworkProbe, RouteProtocol, RouteTls,
     RoutingSettings, RoutingSpec,
@@ -106,8 +106,8 @@ pub use standalone::{
 pub use task::HEALTHY;
 pub(crate) use task::SCALED_TO_ZERO;
 pub use task::{
-    CONTAINER_LOST, STOPPED_WITH_NODE, DesiredState, KILLED_BY_USER, NODE_DISK_BROKEN, NODE_DOWN, OUT_OF_MEMORY, RestartHistory,
-    Slot, Task, TaskState, TaskStatus, UNHEALTHY,
+    CONTAINER_LOST, DesiredState, KILLED_BY_USER, NODE_DISK_BROKEN, NODE_DOWN, OUT_OF_MEMORY, RestartHistory,
+    STOPPED_WITH_NODE, Slot, Task, TaskState, TaskStatus, UNHEALTHY,
 };
 pub use time::{Timestamp, WallTime};
 pub use underlay::{

@@ -4,8 +4,8 @@
 //! leader decides the same way. Called by the slot orchestrator.
 
 use crate::model::{
-CONTAINER_LOST, STOPPED_WITH_NODE, KILLED_BY_USER, RestartCondition, RestartHistory, RestartPolicy, Task, TaskState,
-    Timestamp,
+    CONTAINER_LOST, KILLED_BY_USER, RestartCondition, RestartHistory, RestartPolicy, STOPPED_WITH_NODE, Task,
+    TaskState, Timestamp,
 };
 use std::time::Duration;
 
@@ -94,7 +94,8 @@ pub fn ended_by_itself(task: &Task) -> bool {
 /// Returns whether the task ended because its node was restarted. That does not count as a failed attempt.
 pub fn was_lost(task: &Task) -> bool {
     let error = task.status.error.as_deref();
-(task.status.state == TaskState::Failed && error.is_some_and(|error| error.starts_with(CONTAINER_LOST))) || (task.status.state == TaskState::Shutdown && task.status.message == STOPPED_WITH_NODE)
+    (task.status.state == TaskState::Failed && error.is_some_and(|error| error.starts_with(CONTAINER_LOST)))
+        || (task.status.state == TaskState::Shutdown && task.status.message == STOPPED_WITH_NODE)
 }
 
 fn exhausted(policy: &RestartPolicy, task: &Task) -> bool {

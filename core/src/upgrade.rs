@@ -8,7 +8,7 @@
 use crate::{
     model::{Node, NodeDescription, NodeState, ServiceSpec, Timestamp},
     rejection::{Rejection, RejectionCode},
-    store::{Change, Object, ENTRY_VERSION, OLDEST_VERSION, StoreView, format},
+    store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView, format},
 };
 use std::time::Duration;
 
@@ -122,17 +122,22 @@ pub(crate) fn check_manager(view: &StoreView, node: &Node, supported: u32) -> Re
 pub(crate) fn unenforced_limit(view: &StoreView, spec: &ServiceSpec) -> Option<String> {
     let option = spec.routing.newest_restriction()?;
     let nodes = list_names(outdated_nodes(view).map(Node::name));
-    (!nodes.is_empty()).then(|| format!("these nodes run an older version of Shoal, which ignores {option}: {nodes}"))
+    (!nodes.is_empty())
+        .then(|| format!("these nodes run an older version of Shoal, which ignores {option}: {nodes}"))
 }
 
 /// Rejects changes that add such a restriction.
 pub(crate) fn check_limits(before: &StoreView, changes: &[Change]) -> Result<(), Rejection> {
     for change in changes {
         if let Change::Put(Object::Service(service)) = change
-            && before.service(&service.id).is_none_or(|old| old.spec.routing != service.spec.routing)
+            && before
+                .service(&service.id)
+                .is_none_or(|old| old.spec.routing != service.spec.routing)
             && let Some(message) = unenforced_limit(before, &service.spec)
         {
-            return Err(Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade or remove them first"));
+            return Err(
+                Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade or remove them first")
+            );
         }
     }
     Ok(())

@@ -108,10 +108,12 @@ async fn stop_and_remove(
         // The hooks and the process share the grace period. `remove` kills a container that is still running.
         let started = std::time::Instant::now();
         let _elapsed = tokio::time::timeout(grace, hooks.run(runtime, &status.id)).await;
-if runtime.kill(&status.id, signal).await.is_ok()
-&& let Ok(Ok(exit)) = tokio::time::timeout(grace.saturating_sub(started.elapsed()), runtime.wait(&status.id)).await {
-hooks.record_exit(&status.id, exit.code).await;
-}
+        if runtime.kill(&status.id, signal).await.is_ok()
+            && let Ok(Ok(exit)) =
+                tokio::time::timeout(grace.saturating_sub(started.elapsed()), runtime.wait(&status.id)).await
+        {
+            hooks.record_exit(&status.id, exit.code).await;
+        }
     }
     runtime.remove(&status.id).await
 }

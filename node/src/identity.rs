@@ -127,7 +127,7 @@ impl Membership {
             data_path: None,
             interfaces: BTreeMap::new(),
             suggested_managers: Vec::new(),
-manager_address: None,
+            manager_address: None,
         }
     }
 

@@ -457,7 +457,7 @@ mod tests {
             port: 80,
         };
         let published = Published {
-sources: Vec::new(),
+            sources: Vec::new(),
             backends: vec![SocketAddr::new(dead, 80), SocketAddr::new(alive, 80)].into(),
             ..Published::default()
         };

@@ -247,7 +247,10 @@ impl Task {
         let tables = match self.transport {
             Transport::Plain => Arc::clone(tables),
             Transport::Mesh => Arc::new(Tables {
-                others: match same_nodes(&before.others, &tables.others) { true => self.protocol.others().clone(), false => tables.others.inside_mesh() },
+                others: match same_nodes(&before.others, &tables.others) {
+                    true => self.protocol.others().clone(),
+                    false => tables.others.inside_mesh(),
+                },
                 ..Tables::clone(tables)
             }),
         };
@@ -264,7 +267,11 @@ impl Task {
         let ticket = self.ticket;
         match request.action {
             Action::Confirm(about) => Input::Confirm { ticket, about },
-            Action::Flush(addresses, except) => Input::Flush { ticket, addresses, except },
+            Action::Flush(addresses, except) => Input::Flush {
+                ticket,
+                addresses,
+                except,
+            },
             Action::Check => Input::Check { ticket },
         }
     }

@@ -113,7 +113,7 @@ pub async fn run(start: Start, router: Router) -> io::Result<()> {
         adopted: BTreeMap::new(),
         broken: BTreeMap::new(),
         ports: Ports::new(stop),
-relays: Relays::default(),
+        relays: Relays::default(),
         parts: Vec::new(),
         reported_taken: BTreeMap::new(),
         gone: BTreeMap::new(),
@@ -248,8 +248,8 @@ impl Server {
         self.devices.apply(&self.router.path, devices, full);
         self.ports.apply(ports, full);
         let done = self.change_endpoints(number, endpoints, full);
-self.relays.retain(&self.endpoints);
-self.relays.invalidate();
+        self.relays.retain(&self.endpoints);
+        self.relays.invalidate();
         self.report_taken(control, false).await;
         control.reply(&done).await;
     }
@@ -405,7 +405,7 @@ self.relays.invalidate();
         drop((self.adopted, self.checks));
         let mut tasks: Vec<_> = self.endpoints.into_values().map(Endpoint::into_tasks).collect();
         tasks.extend(self.ports.into_tasks());
-tasks.extend(self.relays.into_tasks());
+        tasks.extend(self.relays.into_tasks());
         let rest = async {
             for mut tasks in tasks {
                 while tasks.join_next().await.is_some() {}

@@ -68,18 +68,28 @@ pub(crate) fn half_open() -> Result<Vec<SocketId>, NetlinkError> {
 /// Returns the local port and the peer's address of each open TCP connection in the calling thread's namespace.
 pub fn open_connections() -> Result<Vec<(u16, IpAddr)>, NetlinkError> {
     let sockets = list(1 << ESTABLISHED | 1 << HALF_OPEN | 1 << CLOSING)?;
-    Ok(sockets.iter().filter_map(|it| Some((it.port(), it.address(PEER_OFFSET)?))).collect())
+    Ok(sockets
+        .iter()
+        .filter_map(|it| Some((it.port(), it.address(PEER_OFFSET)?)))
+        .collect())
 }
 
 /// Returns the addresses of the listening TCP sockets or the bound UDP sockets in the calling thread's namespace.
 pub(crate) fn listeners(protocol: crate::desired::Protocol) -> std::io::Result<Vec<SocketAddr>> {
     if protocol == crate::desired::Protocol::Tcp {
         let sockets = list(1 << LISTEN).map_err(std::io::Error::other)?;
-        return Ok(sockets.iter().filter_map(|it| Some((it.address(LOCAL_OFFSET)?, it.port()).into())).collect());
+        return Ok(sockets
+            .iter()
+            .filter_map(|it| Some((it.address(LOCAL_OFFSET)?, it.port()).into()))
+            .collect());
     }
     // Many kernels have no diagnostics for UDP.
     let table = |name: &str| std::fs::read_to_string(format!("/proc/thread-self/net/{name}"));
-    Ok([table("udp")?, table("udp6")?].concat().lines().filter_map(local_address).collect())
+    Ok([table("udp")?, table("udp6")?]
+        .concat()
+        .lines()
+        .filter_map(local_address)
+        .collect())
 }
 
 /// Returns the local address in a line of `/proc/net/udp`, which prints each 32 bits as a number in host byte order.
@@ -87,7 +97,11 @@ fn local_address(line: &str) -> Option<SocketAddr> {
     let (digits, port) = line.split_ascii_whitespace().nth(1)?.split_once(':')?;
     let mut bytes = Vec::new();
     for start in (0..digits.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(digits.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
+        bytes.extend(
+            u32::from_str_radix(digits.get(start..start + 8)?, 16)
+                .ok()?
+                .to_ne_bytes(),
+        );
     }
     let v6 = bytes.first_chunk::<16>().copied().map(IpAddr::from);
     let address = v6.or(bytes.first_chunk::<4>().copied().map(IpAddr::from))?;

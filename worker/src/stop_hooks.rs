@@ -1,27 +1,30 @@
 //! Runs the `pre_stop` hooks of a node's containers at shutdown, when no worker is running, and records their exits.
 
 use crate::disk::{Disk, StoredState};
-use crate::task::Report;
-use shoal_core::model::{RestartCondition, STOPPED_WITH_NODE, TaskState};
 use crate::hooks::describe_failure;
 use crate::name::task_of;
 use crate::node_runtime::run_hook;
+use crate::task::Report;
 use shoal_agent_runtime::{ContainerId, Runtime};
 use shoal_core::error_chain;
+use shoal_core::model::{RestartCondition, STOPPED_WITH_NODE, TaskState};
 use std::path::Path;
 
 /// The hooks of the tasks that a stopped worker has left.
 #[derive(Debug, Default)]
 pub struct StopHooks {
-stored: StoredState,
-disk: Option<Disk>,
+    stored: StoredState,
+    disk: Option<Disk>,
 }
 
 impl StopHooks {
     /// Reads the worker's state directory, blocking. If that fails, the containers must stop without their hooks.
     pub fn load(dir: &Path) -> Self {
         match dir.join("db").exists().then(|| Disk::open(dir)) {
-            Some(Ok((disk, stored))) => Self { stored, disk: Some(disk) },
+            Some(Ok((disk, stored))) => Self {
+                stored,
+                disk: Some(disk),
+            },
             Some(Err(error)) => {
                 tracing::warn!(error = %error_chain(&error), "cannot read the assignments, so no pre_stop hook runs");
                 Self::default()
@@ -38,7 +41,11 @@ impl StopHooks {
             && task.spec.restart.condition != RestartCondition::None
             && last.state == TaskState::Running
         {
-            let report = Report { message: STOPPED_WITH_NODE.to_owned(), exit_code: Some(code), ..last.clone() };
+            let report = Report {
+                message: STOPPED_WITH_NODE.to_owned(),
+                exit_code: Some(code),
+                ..last.clone()
+            };
             if let Err(error) = disk.put_report(&id, &report).await {
                 tracing::warn!(%container, error = %error_chain(&error), "cannot record an orderly stop");
             }

@@ -155,7 +155,7 @@ pub(crate) mod network {
                 ports: Vec::new(),
                 stack: None,
                 routes: Vec::new(),
-publish_from: Vec::new(),
+                publish_from: Vec::new(),
                 canary: None,
                 single: false,
             };

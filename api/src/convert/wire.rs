@@ -143,7 +143,15 @@ text!(
     StackId,
     TaskId
 );
-text!(IpAddr, IpNet, Ipv4Net, Ipv6Net, MacAddress, RouteTls, shoal_core::model::PortSource);
+text!(
+    IpAddr,
+    IpNet,
+    Ipv4Net,
+    Ipv6Net,
+    MacAddress,
+    RouteTls,
+    shoal_core::model::PortSource
+);
 
 /// A port number. Protobuf has no 16-bit type.
 impl Wire<u32> for u16 {

@@ -115,7 +115,7 @@ impl CreateLists {
         local_env: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<(), String> {
         spec.routing.routes = self.route;
-spec.routing.publish_from = self.publish_from;
+        spec.routing.publish_from = self.publish_from;
         let container = &mut spec.task.container;
         for Pair { key, value } in self.env {
             match value.or_else(|| local_env(&key)) {

@@ -50,12 +50,12 @@ pub(super) struct ProbeFlags {
 
 impl UpdateRoutes {
     pub(super) fn apply(&self, spec: &mut ServiceSpec) -> Result<(), String> {
-let sources = &mut spec.routing.publish_from;
-if let Some(unknown) = self.publish_from_rm.iter().find(|it| !sources.contains(it)) {
-return Err(format!("--publish-from-rm: the service does not list {unknown}"));
-}
-sources.retain(|it| !self.publish_from_rm.contains(it) && !self.publish_from_add.contains(it));
-sources.extend(&self.publish_from_add);
+        let sources = &mut spec.routing.publish_from;
+        if let Some(unknown) = self.publish_from_rm.iter().find(|it| !sources.contains(it)) {
+            return Err(format!("--publish-from-rm: the service does not list {unknown}"));
+        }
+        sources.retain(|it| !self.publish_from_rm.contains(it) && !self.publish_from_add.contains(it));
+        sources.extend(&self.publish_from_add);
         let routes = &mut spec.routing.routes;
         let find = |routes: &[HttpRoute], other: &HttpRoute| {
             routes

@@ -189,7 +189,7 @@ fn automation(spec: &AutomationSpec) -> [(&'static str, String); 4] {
 }
 
 fn join(items: &[impl ToString]) -> String {
-Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
+    Vec::from_iter(items.iter().map(ToString::to_string)).join(", ")
 }
 
 /// Formats generic reservations as `2 gpu, 1 ssd`.

@@ -25,11 +25,15 @@ pub(super) fn read(
                     draft.routing.routes.extend(route(reader, &item, scope));
                 }
             }
-"publish_from" => {
-for item in reader.one_or_list(&field) {
-draft.routing.publish_from.extend(parse(reader, &item, str::parse::<shoal_core::model::PortSource>));
-}
-}
+            "publish_from" => {
+                for item in reader.one_or_list(&field) {
+                    draft.routing.publish_from.extend(parse(
+                        reader,
+                        &item,
+                        str::parse::<shoal_core::model::PortSource>,
+                    ));
+                }
+            }
             "canary" => draft.routing.canary = Some(canary(reader, &field)),
             "health" => draft.container.probe = probe(reader, &field),
             "schedule" => draft.automation.schedule = Some(automation::schedule(reader, &field)),
@@ -48,9 +52,12 @@ draft.routing.publish_from.extend(parse(reader, &item, str::parse::<shoal_core::
             "schedule is empty: give it a value, or remove it to run the job with each deploy",
         );
     }
-if extension.node.get("publish_from").is_some() && draft.routing.publish_from.is_empty() {
-reader.error(extension, "publish_from has no subnet: give it one, or remove it to accept all clients");
-}
+    if extension.node.get("publish_from").is_some() && draft.routing.publish_from.is_empty() {
+        reader.error(
+            extension,
+            "publish_from has no subnet: give it one, or remove it to accept all clients",
+        );
+    }
     backup
 }
 

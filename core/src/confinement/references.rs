@@ -59,7 +59,12 @@ impl Confinement<'_> {
             ports,
             depends_on,
             own,
-            routing: RoutingSpec { routes, canary: _, publish_from: _ },
+            routing:
+                RoutingSpec {
+                    routes,
+                    canary: _,
+                    publish_from: _,
+                },
             automation:
                 AutomationSpec {
                     affinity,

@@ -124,7 +124,7 @@ pub(super) fn table_service(service: &Service) -> TableService {
         ports: service.endpoint.ports.clone(),
         stack: service.stack.clone(),
         routes: routes::of_service(service).to_vec(),
-publish_from: service.spec.routing.publish_from.clone(),
+        publish_from: service.spec.routing.publish_from.clone(),
         canary: canary::table_entry(service),
         single: service.stack.is_some()
             && service.spec.mode == (crate::model::Mode::Replicated { replicas: 1 }),

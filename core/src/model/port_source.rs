@@ -24,16 +24,24 @@ pub fn parse_subnet(text: &str) -> Result<IpNet, String> {
     let subnet = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     subnet
         .map(|it| it.trunc())
-        .map_err(|_| format!("expected an address or a subnet such as 192.0.2.0/24, found {text:?}"))
+        .map_err(|_invalid| format!("expected an address or a subnet such as 192.0.2.0/24, found {text:?}"))
 }
 
 impl FromStr for PortSource {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (port, subnet) = text.split_once('=').map_or((None, text), |(port, rest)| (Some(port), rest));
-        let target = port.map(|it| it.parse().map_err(|_| format!("expected a target port before `=`, found {it:?}")));
-        Ok(Self { target: target.transpose()?, subnet: parse_subnet(subnet)? })
+        let (port, subnet) = text
+            .split_once('=')
+            .map_or((None, text), |(port, rest)| (Some(port), rest));
+        let target = port.map(|it| {
+            it.parse()
+                .map_err(|_invalid| format!("expected a target port before `=`, found {it:?}"))
+        });
+        Ok(Self {
+            target: target.transpose()?,
+            subnet: parse_subnet(subnet)?,
+        })
     }
 }
 
@@ -55,7 +63,14 @@ mod tests {
         let normal = |text: &str| text.parse().ok().map(|it: PortSource| it.to_string());
         assert_eq!(normal("192.0.2.7/24").unwrap(), "192.0.2.0/24");
         assert_eq!(normal("80=fd00::1").unwrap(), "80=fd00::1/128");
-        for text in ["", "80=", "=10.0.0.0/8", "70000=10.0.0.0/8", "10.0.0.0/33", "office"] {
+        for text in [
+            "",
+            "80=",
+            "=10.0.0.0/8",
+            "70000=10.0.0.0/8",
+            "10.0.0.0/33",
+            "office",
+        ] {
             assert_eq!(normal(text), None, "{text}");
         }
     }

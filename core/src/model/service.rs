@@ -5,8 +5,8 @@
 
 use super::{
     AutomationSpec, AutomationStatus, CanaryStatus, ContainerSpec, EndpointMode, HttpRoute, Labels, Meta,
-    NetworkUse, NodeId, PayloadKey, Platform, PortSource, ResolvedNetworkUse, Resources, RoutingSpec, ServiceEndpoint,
-    ServiceId, StackId, StandaloneSpec, Timestamp, WallTime,
+    NetworkUse, NodeId, PayloadKey, Platform, PortSource, ResolvedNetworkUse, Resources, RoutingSpec,
+    ServiceEndpoint, ServiceId, StackId, StandaloneSpec, Timestamp, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -88,7 +88,7 @@ impl PreviousSpec {
             update: spec.update,
             rollback: spec.rollback,
             docker_spec: spec.docker_spec.clone(),
-publish_from: spec.routing.publish_from.clone(),
+            publish_from: spec.routing.publish_from.clone(),
         }
     }
 
@@ -111,7 +111,10 @@ publish_from: spec.routing.publish_from.clone(),
             depends_on: current.depends_on.clone(),
             own: None,
             docker_spec: self.docker_spec.clone(),
-            routing: RoutingSpec { publish_from: self.publish_from.clone(), ..current.routing.clone() },
+            routing: RoutingSpec {
+                publish_from: self.publish_from.clone(),
+                ..current.routing.clone()
+            },
             automation: current.automation.clone(),
         }
     }

@@ -38,7 +38,8 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
         of_replicas(view, service, &subject, now),
         of_runs(service, &subject, now),
         of_update(service, &subject),
-crate::upgrade::unenforced_limit(view, &service.spec).map(|cause| subject.has("limit-ignored", cause, "upgrade or remove those nodes")),
+        crate::upgrade::unenforced_limit(view, &service.spec)
+            .map(|cause| subject.has("limit-ignored", cause, "upgrade or remove those nodes")),
     ];
     found
         .into_iter()

@@ -5,8 +5,8 @@ use crate::{
     constraint::Constraint,
     limits::encoded_bytes,
     model::{
-        Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, PortSource, NetworkProbe, RoutingSettings,
-        ServiceSpec,
+        Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, NetworkProbe, PortSource,
+        RoutingSettings, ServiceSpec,
     },
     routes::{MAX_ROUTES, dashboard_route},
     syntax::route::{HttpUrl, is_host_name, is_request_target, parse_htpasswd},
@@ -67,11 +67,21 @@ fn port_sources(errors: &mut FieldErrors, spec: &ServiceSpec) {
     let (field, sources) = ("routing.publish_from", &spec.routing.publish_from);
     let is_unused = |it: &&PortSource| !spec.ports.iter().any(|port| it.applies_to(port.target));
     if sources.len() > MAX_PORT_SOURCES {
-        errors.expected(field, &format!("at most {MAX_PORT_SOURCES} entries"), sources.len());
+        errors.expected(
+            field,
+            &format!("at most {MAX_PORT_SOURCES} entries"),
+            sources.len(),
+        );
     } else if !sources.is_empty() && spec.task.container.network != NetworkMode::Networks {
-        errors.invalid(field, "only ports that Shoal forwards can be limited: remove the network mode");
+        errors.invalid(
+            field,
+            "only ports that Shoal forwards can be limited: remove the network mode",
+        );
     } else if let Some(unused) = sources.iter().find(is_unused) {
-        errors.invalid(field, format!("{unused} matches no published port; a number names the port inside the container"));
+        errors.invalid(
+            field,
+            format!("{unused} matches no published port; a number names the port inside the container"),
+        );
     }
 }
 

@@ -9,9 +9,14 @@ pub(super) fn add(spec: &ServiceSpec, mut object: Value) -> Value {
     if !spec.routing.routes.is_empty() {
         object["Routes"] = spec.routing.routes.iter().map(route).collect();
     }
-if !spec.routing.publish_from.is_empty() {
-object["PublishFrom"] = spec.routing.publish_from.iter().map(ToString::to_string).collect();
-}
+    if !spec.routing.publish_from.is_empty() {
+        object["PublishFrom"] = spec
+            .routing
+            .publish_from
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+    }
     if let Some(canary) = spec.routing.canary {
         object["Canary"] = json!({
             "Replicas": canary.replicas,

@@ -253,8 +253,14 @@ impl StateMachine {
 
     /// Returns the factor by which a long heartbeat period stretches Raft's timeouts.
     pub(crate) fn slowdown(&self) -> u32 {
-        let seconds = self.store.view().cluster().map_or(1, |it| it.spec.heartbeat_period.as_secs());
-        u32::try_from(seconds).unwrap_or(u32::MAX).clamp(1, config::MAX_SLOWDOWN)
+        let seconds = self
+            .store
+            .view()
+            .cluster()
+            .map_or(1, |it| it.spec.heartbeat_period.as_secs());
+        u32::try_from(seconds)
+            .unwrap_or(u32::MAX)
+            .clamp(1, config::MAX_SLOWDOWN)
     }
 
     /// Returns the latest time at which to call `step(Input::Wake)`, in the caller's monotonic nanoseconds. A
@@ -279,7 +285,7 @@ impl StateMachine {
     fn handle(&mut self, input: Input, now: Now) {
         match input {
             Input::Tick => {
-self.member.tick(self.slowdown());
+                self.member.tick(self.slowdown());
                 self.maybe_snapshot(now);
             }
             Input::Wake => self.resume_backlog(),

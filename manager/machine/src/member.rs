@@ -137,7 +137,7 @@ impl RaftMember {
             },
             held: VecDeque::new(),
             write_ticks: 0,
-skipped_ticks: 0,
+            skipped_ticks: 0,
             last_ready: 0,
             timeouts: ElectionTimeouts {
                 seed: config.seed,
@@ -200,10 +200,10 @@ skipped_ticks: 0,
     /// Advances Raft's clock, except while a snapshot is being written. Raft cannot campaign then, because it
     /// would look up entries that the snapshot has replaced.
     pub(crate) fn tick(&mut self, slowdown: u32) {
- self.skipped_ticks = (self.skipped_ticks + 1) % slowdown;
- if self.skipped_ticks > 0 {
- return;
-}
+        self.skipped_ticks = (self.skipped_ticks + 1) % slowdown;
+        if self.skipped_ticks > 0 {
+            return;
+        }
         self.write_ticks += usize::from(self.is_writing());
         if self.applied_early.is_none() {
             self.node.tick();

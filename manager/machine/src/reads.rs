@@ -75,7 +75,11 @@ impl PendingReads {
         request
             .chain(confirmed)
             .chain([&mut self.waiting])
-            .flat_map(|readers| readers.extract_if(.., move |reader| now.since(reader.since) >= READ_TIMEOUT * slowdown.min(2)))
+            .flat_map(|readers| {
+                readers.extract_if(.., move |reader| {
+                    now.since(reader.since) >= READ_TIMEOUT * slowdown.min(2)
+                })
+            })
             .collect()
     }
 

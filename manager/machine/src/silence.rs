@@ -49,14 +49,16 @@ impl StateMachine {
         let is_expected = |member: u64| self.member.is_leader() || self.member.leader() == Some(member);
         let contacts = self.contacts.0.iter();
         contacts
-            .filter(|(member, contact)| is_expected(**member) && now.since(contact.alive) >= PROBE_AFTER * self.slowdown())
+            .filter(|(member, contact)| {
+                is_expected(**member) && now.since(contact.alive) >= PROBE_AFTER * self.slowdown()
+            })
             .map(|(member, contact)| (*member, now.since(contact.heartbeat)))
             .filter(|(_, silence)| *silence < MAX_SILENCE * self.slowdown())
             .collect()
     }
 
     pub(crate) fn host_alive(&mut self, member: u64, now: Now) {
-let limit = MAX_SILENCE * self.slowdown();
+        let limit = MAX_SILENCE * self.slowdown();
         if let Some(contact) = self.contacts.0.get_mut(&member)
             && now.since(contact.heartbeat) < limit
         {

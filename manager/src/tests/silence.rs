@@ -76,3 +76,20 @@ fn follower_probes_only_its_silent_leader() {
     let silent = lab.machine(2).silent_members(lab.now());
     assert_eq!(silent.into_keys().collect::<Vec<_>>(), [1]);
 }
+
+#[test]
+fn a_long_heartbeat_period_lengthens_the_election_timeout() {
+    let mut lab = Lab::with_voters(3);
+    let cluster = lab.machine(1).view().cluster().unwrap().clone();
+    let (version, mut spec) = (cluster.meta.version, cluster.spec.clone());
+    spec.heartbeat_period *= 5;
+    lab.write(1, shoal_core::request::Request::UpdateCluster { version, spec })
+        .unwrap();
+    lab.tick(20);
+    lab.kill(1);
+    let ticks = lab.until("a new leader", |lab| lab.leader().is_some());
+    assert!(
+        (ELECTION_TICKS..=5 * ELECTION_TICKS).contains(&ticks),
+        "{ticks} ticks"
+    );
+}

@@ -17,11 +17,19 @@ impl ManagerHost {
     }
 
     /// Fails if the manager is about to start at a new `address` while its identity still responds at the old one.
-    pub(super) async fn check_not_cloned(&self, membership: &Membership, peers: &Peers, address: &str) -> Result<(), RolesError> {
+    pub(super) async fn check_not_cloned(
+        &self,
+        membership: &Membership,
+        peers: &Peers,
+        address: &str,
+    ) -> Result<(), RolesError> {
         if self.clone_marker().exists() {
             return Err(RolesError::Cloned);
         }
-        if let Some(old) = membership.manager_address.as_deref().filter(|old| *old != address)
+        if let Some(old) = membership
+            .manager_address
+            .as_deref()
+            .filter(|old| *old != address)
             && let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, peers.connect(&membership.node, old)).await
         {
             let reason = format!("{CLONED} of the manager that runs at {old}");

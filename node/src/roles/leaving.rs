@@ -82,10 +82,10 @@ impl Roles {
         running: &mut Option<RunningRoles>,
         force: bool,
     ) -> Result<Option<Vec<String>>, RolesError> {
-// The containers that the cluster lists for a clone belong to its original.
-if self.manager_host().clone_marker().exists() {
-return self.check_no_files("this machine is a clone".to_owned()).await;
-}
+        // The containers that the cluster lists for a clone belong to its original.
+        if self.manager_host().clone_marker().exists() {
+            return self.check_no_files("this machine is a clone".to_owned()).await;
+        }
         let Some(member) = running.as_ref() else {
             return self
                 .check_no_files("the node is locked or has not started".to_owned())

@@ -113,7 +113,7 @@ impl ManagerExit {
     pub(super) fn from_start_error(error: &RolesError) -> Self {
         let kind = match error {
             RolesError::Ended(ended) => ExitKind::from_ended(ended),
-RolesError::Cloned => ExitKind::Superseded,
+            RolesError::Cloned => ExitKind::Superseded,
             _ => ExitKind::Failure,
         };
         Self {
@@ -205,9 +205,10 @@ impl ManagerHost {
         location: &Location,
         (listener, listen): BoundListener,
     ) -> Result<RunningManager, RolesError> {
-let address = location.manager_address(listen);
-let peers = shoal_api::call::Peers::new(live, &identity.membership.cluster)?;
-self.check_not_cloned(&identity.membership, &peers, &address).await?;
+        let address = location.manager_address(listen);
+        let peers = shoal_api::call::Peers::new(live, &identity.membership.cluster)?;
+        self.check_not_cloned(&identity.membership, &peers, &address)
+            .await?;
         let others = identity.membership.manager_addresses().into_iter();
         let config = ManagerConfig {
             dir: self.config.state("raft"),

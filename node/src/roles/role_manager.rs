@@ -299,8 +299,8 @@ impl RoleManager {
         let others = managers.iter().filter(|manager| manager.node != membership.node);
         let others: Vec<String> = others.map(|manager| manager.address.clone()).collect();
         let before = membership.clone();
-let own = managers.iter().find(|manager| manager.node == membership.node);
-membership.manager_address = own.map(|it| it.address.clone());
+        let own = managers.iter().find(|manager| manager.node == membership.node);
+        membership.manager_address = own.map(|it| it.address.clone());
         // On a worker, ignore an empty list: without any manager address it could never reconnect.
         if !others.is_empty() || membership.role == Role::Manager {
             membership.managers = others;

@@ -108,7 +108,8 @@ impl Paths {
         for (rank, node) in nodes.iter().enumerate() {
             let path = self.paths.entry(*node).or_insert_with(|| Path::new(now));
             // The intervals differ, so that the rounds are spread out. They average one round a second.
-            path.idle_interval = IDLE_INTERVAL.max(Duration::from_millis(500 * (nodes.len() + 2 * rank) as u64));
+            path.idle_interval =
+                IDLE_INTERVAL.max(Duration::from_millis(500 * (nodes.len() + 2 * rank) as u64));
             path.down = down.contains(node);
         }
         self.schedule = self.iter().map(|(node, path)| (path.probe_at, node)).collect();

@@ -66,7 +66,11 @@ pub(super) enum Input {
     Confirm { ticket: u64, about: Condition },
     /// Have the other nodes confirm that these addresses get no new connections. The responses queue behind the packets
     /// that the nodes have already sent.
-    Flush { ticket: u64, addresses: Vec<IpAddr>, except: BTreeSet<IpAddr> },
+    Flush {
+        ticket: u64,
+        addresses: Vec<IpAddr>,
+        except: BTreeSet<IpAddr>,
+    },
     /// Probe all paths now.
     Check { ticket: u64 },
     /// A deadline has passed.
@@ -143,14 +147,12 @@ impl NodeProtocol {
             Input::Confirm { ticket, about } => {
                 self.start_request(ticket, about, &BTreeSet::new(), now, &mut outputs);
             }
-            Input::Flush { ticket, addresses, except } => {
-                self.start_request(
-                    ticket,
-                    Condition::Unserved(addresses),
-                    &except,
-                    now,
-                    &mut outputs,
-                );
+            Input::Flush {
+                ticket,
+                addresses,
+                except,
+            } => {
+                self.start_request(ticket, Condition::Unserved(addresses), &except, now, &mut outputs);
             }
             Input::Check { ticket } => {
                 self.paths.begin_check(now);
@@ -177,8 +179,8 @@ impl NodeProtocol {
     }
 
     pub(super) fn others(&self) -> &OtherNodes {
-&self.tables.others
-}
+        &self.tables.others
+    }
 
     /// Returns the node whose messages come from this address.
     pub(super) fn sender(&self, address: IpAddr) -> Option<IpAddr> {
@@ -187,7 +189,10 @@ impl NodeProtocol {
 
     /// Returns the nodes that have let a request time out, although their path is not known to be blocked.
     pub(super) fn unresponsive(&self) -> BTreeSet<IpAddr> {
-        let paths = self.paths.iter().filter(|(_, path)| path.late && !path.is_unreachable());
+        let paths = self
+            .paths
+            .iter()
+            .filter(|(_, path)| path.late && !path.is_unreachable());
         paths.map(|(node, _)| node).collect()
     }
 

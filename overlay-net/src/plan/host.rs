@@ -71,12 +71,18 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     let link = host_link(tag);
     sets(&mut rules, family, desired);
     let base = |kind, hook, priority| Some(BaseChain { kind, hook, priority });
-    let dnat_rules = vec![all([bound_port_key(family), redirect(family, PUBLISHED_AT, Register(0))]), all([local_port_key(), redirect(family, PUBLISHED, Register(0))])];
-let limits = source_limits(&mut rules, family, desired);
+    let dnat_rules = vec![
+        all([
+            bound_port_key(family),
+            redirect(family, PUBLISHED_AT, Register(0)),
+        ]),
+        all([local_port_key(), redirect(family, PUBLISHED, Register(0))]),
+    ];
+    let limits = source_limits(&mut rules, family, desired);
     rules.chain(
         "published",
         base(ChainType::Nat, Hook::Prerouting, BEFORE_OTHERS_NAT),
-[limits, dnat_rules.clone()].concat(),
+        [limits, dnat_rules.clone()].concat(),
     );
     let own = dnat_rules
         .into_iter()
@@ -154,7 +160,13 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
 }
 
 /// Adds two maps: one for the ports on all addresses, and one for those on a single address.
-fn port_maps(rules: &mut Ruleset, family: Family, [any, bound]: [&str; 2], value: SetValue, entries: Vec<(&PortKey, Data)>) {
+fn port_maps(
+    rules: &mut Ruleset,
+    family: Family,
+    [any, bound]: [&str; 2],
+    value: SetValue,
+    entries: Vec<(&PortKey, Data)>,
+) {
     let mut any_address_ports = BTreeMap::new();
     let mut bound_ports = BTreeMap::new();
     for (key, data) in entries {
@@ -162,14 +174,20 @@ fn port_maps(rules: &mut Ruleset, family: Family, [any, bound]: [&str; 2], value
         match key.address {
             // Loopback addresses are served only by the proxy in `shoal-net`.
             Some(at) if Family::of(at) != family || at.is_loopback() => None,
-            Some(at) if !at.is_unspecified() => bound_ports.insert(Key::plain(Word::from(at).then(word.as_bytes())), data),
+            Some(at) if !at.is_unspecified() => {
+                bound_ports.insert(Key::plain(Word::from(at).then(word.as_bytes())), data)
+            }
             Some(_) | None => any_address_ports.insert(Key::plain(word), data),
         };
     }
     let port = concatenated(&[TYPE_PROTOCOL, TYPE_SERVICE]);
     rules.set(any, SetDefinition::new(port, 8, value), any_address_ports);
     let at = concatenated(&[address_type(family), TYPE_PROTOCOL, TYPE_SERVICE]);
-    rules.set(bound, SetDefinition::new(at, family.length() + 8, value), bound_ports);
+    rules.set(
+        bound,
+        SetDefinition::new(at, family.length() + 8, value),
+        bound_ports,
+    );
 }
 
 /// Adds a chain for each list of source subnets, and returns the rules that lead there. They also cover a port
@@ -177,9 +195,16 @@ fn port_maps(rules: &mut Ruleset, family: Family, [any, bound]: [&str; 2], value
 fn source_limits(rules: &mut Ruleset, family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
     let mut chains: BTreeMap<&[Prefix], String> = BTreeMap::new();
     let mut entries = Vec::new();
-    for (key, port) in desired.tables.ports.iter().filter(|(_, it)| !it.sources.is_empty()) {
+    for (key, port) in desired
+        .tables
+        .ports
+        .iter()
+        .filter(|(_, it)| !it.sources.is_empty())
+    {
         let number = chains.len();
-        let chain = chains.entry(&port.sources).or_insert_with(|| format!("sources-{number}"));
+        let chain = chains
+            .entry(&port.sources)
+            .or_insert_with(|| format!("sources-{number}"));
         entries.push((key, Data::Verdict(Verdict::Jump(chain.clone()))));
     }
     if entries.is_empty() {
@@ -188,11 +213,18 @@ fn source_limits(rules: &mut Ruleset, family: Family, desired: &Desired) -> Vec<
     for (sources, name) in chains {
         let subnets = sources.iter().filter(|it| Family::of(it.address()) == family);
         let allowed = subnets.map(|it| then(from(*it), &Verdict::Return));
-        rules.chain(&name, None, allowed.chain([then(Vec::new(), &Verdict::Drop)]).collect());
+        rules.chain(
+            &name,
+            None,
+            allowed.chain([then(Vec::new(), &Verdict::Drop)]).collect(),
+        );
     }
     port_maps(rules, family, [LIMITED, LIMITED_AT], SetValue::Verdict, entries);
     let lookup = |key, map| all([key, vec![Expression::verdict_map(map, Register(0))]]);
-    vec![lookup(bound_port_key(family), LIMITED_AT), lookup(local_port_key(), LIMITED)]
+    vec![
+        lookup(bound_port_key(family), LIMITED_AT),
+        lookup(local_port_key(), LIMITED),
+    ]
 }
 
 /// Returns the DNAT target of a published port: its VIP with the same port, or its only backend.
@@ -226,7 +258,7 @@ fn redirect(family: Family, map: &str, key: Register) -> Vec<Expression> {
 /// Loads the destination address, protocol and port.
 fn bound_port_key(family: Family) -> Vec<Expression> {
     let next = u8::try_from(family.length() / 4).unwrap_or_default();
-vec![
+    vec![
         Expression::destination(family, Register(0)),
         Expression::meta(Meta::Protocol, Register(next)),
         Expression::destination_port(Register(next + 1)),
@@ -239,9 +271,7 @@ fn local_port_key() -> Vec<Expression> {
         Expression::fib(Fib::DestinationKind, Register(0)),
         Expression::compare(Register(0), Compare::Equal, &KIND_LOCAL.to_ne_bytes()),
     ];
-    all([
-        local,
-protocol_and_port()    ])
+    all([local, protocol_and_port()])
 }
 
 /// Matches packets from an address of one of this node's networks.

@@ -110,7 +110,10 @@ impl Scope {
         }
         for (port, sides) in changed(&before.ports, &after.ports, same) {
             match sides {
-                [Some(old), Some(new)] if (old.vip, &old.sources) == (new.vip, &new.sources) && new.vip.iter().next().is_some() => {
+                [Some(old), Some(new)]
+                    if (old.vip, &old.sources) == (new.vip, &new.sources)
+                        && new.vip.iter().next().is_some() =>
+                {
                     for backend in differing(&old.draining, &new.draining) {
                         self.draining.insert(backend.ip());
                         self.host_targets.insert((port.protocol, backend));

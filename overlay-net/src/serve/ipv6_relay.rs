@@ -22,7 +22,8 @@ use crate::desired::{EndpointId, PortKey, Protocol};
 use crate::message::DnsClient;
 use crate::namespace::Namespace;
 use crate::nft::{
-    BaseChain, ChainType, Compare, Expression, Family, Hook, Meta, NftSocket, Operation, Register, Rule, TableName, Word,
+    BaseChain, ChainType, Compare, Expression, Family, Hook, Meta, NftSocket, Operation, Register, Rule,
+    TableName, Word,
 };
 use crate::sockets;
 
@@ -85,9 +86,14 @@ impl Relays {
         for (id, endpoint) in endpoints {
             let (container, mut targets) = (endpoint.client(), Targets::new());
             for (protocol, backend) in container.addresses.iter().flat_map(|it| ports.backends_at(*it)) {
-                targets.entry((protocol, backend.port())).or_default().insert(backend.ip());
+                targets
+                    .entry((protocol, backend.port()))
+                    .or_default()
+                    .insert(backend.ip());
             }
-            targets.retain(|(protocol, _), addresses| addresses.len() > 1 && Protocol::PROXIED.contains(protocol));
+            targets.retain(|(protocol, _), addresses| {
+                addresses.len() > 1 && Protocol::PROXIED.contains(protocol)
+            });
             if targets.is_empty() {
                 self.watchers.remove(id);
             } else if self.watchers.get(id).is_none_or(|(known, _)| *known != targets) {
@@ -124,7 +130,10 @@ impl Watcher {
                 }
                 Ok(false) | Err(_) => {}
             }
-            if tokio::time::timeout(pause, stop.wait_for(|stop| *stop)).await.is_ok() {
+            if tokio::time::timeout(pause, stop.wait_for(|stop| *stop))
+                .await
+                .is_ok()
+            {
                 break;
             }
             pause = match self.proxies.len() == self.targets.len() {
@@ -143,7 +152,11 @@ impl Watcher {
         let (gaps, is_complete) = self.inside(move || find_gaps(&targets)).await?;
         for gap in gaps.iter().copied() {
             if !self.proxies.contains_key(&gap) {
-                let key = PortKey { protocol: gap.protocol, address: Some(gap.v6), port: 0 };
+                let key = PortKey {
+                    protocol: gap.protocol,
+                    address: Some(gap.v6),
+                    port: 0,
+                };
                 let sockets = self.inside(move || bind_port(&key)).await?;
                 let port = local_port(&sockets)?;
                 let proxy = ports::serve(&key, sockets, &Rc::new(Backends::single(gap.v4)), &self.limits)?;
@@ -160,12 +173,18 @@ impl Watcher {
     }
 
     /// Runs `call` in the container's namespace, on another thread: changing rules can block for 30 ms.
-    async fn inside<T: Send + 'static>(&self, call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    async fn inside<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let (path, id) = (self.container.namespace.clone(), self.container.id);
         let _turn = self.turn.lock().await;
         tokio::task::spawn_blocking(move || {
             let namespace = Namespace::open(&path).ok().filter(|it| it.id() == id);
-            namespace.ok_or(io::ErrorKind::NotFound)?.enter(call).map_err(io::Error::other)?
+            namespace
+                .ok_or(io::ErrorKind::NotFound)?
+                .enter(call)
+                .map_err(io::Error::other)?
         })
         .await?
     }
@@ -181,13 +200,19 @@ fn find_gaps(targets: &Targets) -> io::Result<(BTreeSet<Gap>, bool)> {
     for (&(protocol, port), addresses) in targets {
         let listens = |address: IpAddr| {
             let wildcard = super::bind::wildcard_for((address, port).into()).ip();
-            [address, wildcard].into_iter().any(|it| listeners.contains(&(protocol, (it, port).into())))
+            [address, wildcard]
+                .into_iter()
+                .any(|it| listeners.contains(&(protocol, (it, port).into())))
         };
         if let (Some(&v4), Some(&v6)) = (addresses.first(), addresses.last())
             && !listens(v6)
         {
             is_complete = false;
-            gaps.extend(listens(v4).then_some(Gap { protocol, v4: (v4, port).into(), v6 }));
+            gaps.extend(listens(v4).then_some(Gap {
+                protocol,
+                v4: (v4, port).into(),
+                v6,
+            }));
         }
     }
     Ok((gaps, is_complete))
@@ -215,16 +240,37 @@ fn redirect(gap: &Gap, port: u16) -> Rule {
 
 /// Replaces the rules in the calling thread's namespace.
 fn set_rules(rules: Vec<Rule>) -> io::Result<()> {
-    let table = TableName { family: Family::V6.into(), name: TABLE.to_owned() };
+    let table = TableName {
+        family: Family::V6.into(),
+        name: TABLE.to_owned(),
+    };
     let mut socket = NftSocket::open().map_err(io::Error::other)?;
-    let exists = socket.tables(Family::V6).map_err(io::Error::other)?.contains(&table.name);
+    let exists = socket
+        .tables(Family::V6)
+        .map_err(io::Error::other)?
+        .contains(&table.name);
     if !exists && rules.is_empty() {
         return Ok(());
     }
     // The chain stays even without rules, because the kernel translates open connections only while there is one.
-    let base = Some(BaseChain { kind: ChainType::Nat, hook: Hook::Prerouting, priority: DNAT_PRIORITY });
+    let base = Some(BaseChain {
+        kind: ChainType::Nat,
+        hook: Hook::Prerouting,
+        priority: DNAT_PRIORITY,
+    });
     let mut operations = Vec::from_iter(exists.then_some(Operation::RemoveTable));
-    operations.extend([Operation::AddTable, Operation::AddChain { chain: CHAIN.to_owned(), base }]);
-    operations.extend(rules.into_iter().map(|rule| Operation::AppendRule { chain: CHAIN.to_owned(), rule }));
-    socket.commit(operations.iter().map(|operation| (&table, operation))).map_err(io::Error::other)
+    operations.extend([
+        Operation::AddTable,
+        Operation::AddChain {
+            chain: CHAIN.to_owned(),
+            base,
+        },
+    ]);
+    operations.extend(rules.into_iter().map(|rule| Operation::AppendRule {
+        chain: CHAIN.to_owned(),
+        rule,
+    }));
+    socket
+        .commit(operations.iter().map(|operation| (&table, operation)))
+        .map_err(io::Error::other)
 }

@@ -69,7 +69,10 @@ impl BoundPort {
 
 impl Backends {
     pub(super) fn single(backend: SocketAddr) -> Self {
-        Self { current: RefCell::new([(backend, BackendState::Active)].into()), turn: Cell::default() }
+        Self {
+            current: RefCell::new([(backend, BackendState::Active)].into()),
+            turn: Cell::default(),
+        }
     }
 
     /// Returns all active backends, starting with the next in round-robin order. Those of the client's family

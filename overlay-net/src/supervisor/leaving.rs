@@ -118,7 +118,7 @@ mod tests {
             records: [("web".parse().unwrap(), all(backends))].into_iter().collect(),
         };
         let port = Published {
-sources: Vec::new(),
+            sources: Vec::new(),
             vip: Addresses::default(),
             backends: ports(backends),
             draining: ports(draining),

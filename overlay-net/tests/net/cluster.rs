@@ -274,7 +274,7 @@ impl Cluster {
     pub(crate) async fn publish(&mut self, key: PortKey, vip: u8, backends: &[&Container], port: u16) {
         let backends = backends.iter().flat_map(|c| c.addresses[0].iter());
         let published = Published {
-sources: Vec::new(),
+            sources: Vec::new(),
             vip: address_in("ingress", vip),
             backends: backends
                 .map(|address| std::net::SocketAddr::new(address, port))

@@ -296,7 +296,7 @@ impl World {
                 .map(|address| SocketAddr::new(address, *port))
         });
         let published = Published {
-sources: Vec::new(),
+            sources: Vec::new(),
             vip: vip.map(|host| address_in("ingress", host)).unwrap_or_default(),
             backends: backends.collect(),
             draining: Default::default(),

@@ -5,6 +5,7 @@
 
 mod absence;
 mod bad;
+mod clients;
 mod firewall;
 mod heal;
 mod lifecycle;

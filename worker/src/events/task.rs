@@ -71,7 +71,11 @@ impl TaskEvents {
         let existing = match origin {
             Origin::Fresh => return recorder,
             Origin::Adopted { container, .. } => Some(container),
-            Origin::Ended(_) | Origin::Lost { .. } | Origin::Stopped { .. } if created.is_none() && !task.own => return recorder,
+            Origin::Ended(_) | Origin::Lost { .. } | Origin::Stopped { .. }
+                if created.is_none() && !task.own =>
+            {
+                return recorder;
+            }
             Origin::Ended(_) | Origin::Lost { .. } | Origin::Stopped { .. } => None,
         };
         let (id, _) = recorder.track(task, container);

@@ -190,7 +190,8 @@ fn path_faults(status: &NetStatus) -> BTreeMap<IpAddr, PathFault> {
         (node.ip(), fault)
     });
     let blocked = status
-.blocked_paths().map(|(node, _)| (node.ip(), PathFault::Blocked));
+        .blocked_paths()
+        .map(|(node, _)| (node.ip(), PathFault::Blocked));
     let mut paths = BTreeMap::new();
     for (node, fault) in blocked.chain(defective) {
         let current = paths.entry(node).or_insert(fault);

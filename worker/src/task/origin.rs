@@ -7,7 +7,7 @@ use super::io::{Connectivity, HooksRun, Output, Report, StartedProcess, Step};
 use super::{Failure, Phase, TaskMachine, TaskOutcome};
 use crate::assignment::AssignedTask;
 use shoal_agent_runtime::{Exit, ExitReason};
-use shoal_core::model::{CONTAINER_LOST, STOPPED_WITH_NODE, DesiredState, TaskState, WaitCode};
+use shoal_core::model::{CONTAINER_LOST, DesiredState, STOPPED_WITH_NODE, TaskState, WaitCode};
 use std::time::Instant;
 
 /// The state from which a task is started or resumed.
@@ -91,7 +91,10 @@ pub fn origin(
             created: None,
             hooks: HooksRun::default(),
         }),
-None if last.is_some_and(|it| it.message == STOPPED_WITH_NODE) => Origin::Stopped { attempt, exit_code: last.and_then(|it| it.exit_code) },
+        None if last.is_some_and(|it| it.message == STOPPED_WITH_NODE) => Origin::Stopped {
+            attempt,
+            exit_code: last.and_then(|it| it.exit_code),
+        },
         // There is no container, but the task may already have run. Starting it afresh would move its
         // reported state backwards, so report it as lost.
         None if rebooted || reported >= TaskState::Starting => Origin::Lost { attempt },
@@ -117,10 +120,10 @@ impl TaskMachine {
                     self.remove();
                 }
             }
-Origin::Stopped { exit_code, .. } => {
-self.in_place.mark_lost();
-self.end(TaskOutcome::stopped_with_node(exit_code), now);
-}
+            Origin::Stopped { exit_code, .. } => {
+                self.in_place.mark_lost();
+                self.end(TaskOutcome::stopped_with_node(exit_code), now);
+            }
             Origin::Lost { .. } => {
                 let failure = Failure::new(format!(
                     "{CONTAINER_LOST}: the node was restarted, or its run directory was cleared"

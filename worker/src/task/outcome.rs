@@ -5,7 +5,9 @@
 use super::io::{Failure, Report};
 use crate::clock::to_wall;
 use shoal_agent_runtime::{Exit, ExitReason, Signal};
-use shoal_core::model::{Bytes, STOPPED_WITH_NODE, KILLED_BY_USER, OUT_OF_MEMORY, TaskState, UNHEALTHY, WallTime};
+use shoal_core::model::{
+    Bytes, KILLED_BY_USER, OUT_OF_MEMORY, STOPPED_WITH_NODE, TaskState, UNHEALTHY, WallTime,
+};
 
 /// Maximum number of characters of a failed health check's output in the task's error.
 const MAX_OUTPUT_CHARS: usize = 512;
@@ -33,9 +35,13 @@ impl TaskOutcome {
         }
     }
 
-pub(super) fn stopped_with_node(exit_code: Option<i32>) -> Self {
-Self { message: STOPPED_WITH_NODE, exit_code, ..Self::shutdown(None) }
-}
+    pub(super) fn stopped_with_node(exit_code: Option<i32>) -> Self {
+        Self {
+            message: STOPPED_WITH_NODE,
+            exit_code,
+            ..Self::shutdown(None)
+        }
+    }
 
     /// The task could not be prepared.
     pub(super) fn rejected(failure: &Failure) -> Self {
@@ -107,10 +113,10 @@ Self { message: STOPPED_WITH_NODE, exit_code, ..Self::shutdown(None) }
 
     /// Returns whether the task ended without being asked to stop.
     pub(super) fn is_unrequested(&self) -> bool {
-if self.message == STOPPED_WITH_NODE {
-return true;
-}
-self.message != KILLED_BY_USER
+        if self.message == STOPPED_WITH_NODE {
+            return true;
+        }
+        self.message != KILLED_BY_USER
             && matches!(
                 self.state,
                 TaskState::Complete | TaskState::Failed | TaskState::Rejected

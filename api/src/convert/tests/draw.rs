@@ -660,7 +660,7 @@ impl ValueGen {
             update: spec.update,
             rollback: spec.rollback,
             docker_spec: spec.docker_spec,
-publish_from: spec.routing.publish_from,
+            publish_from: spec.routing.publish_from,
         }
     }
 

@@ -87,8 +87,8 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
             let images = spec.task.container.images();
             registry_login::send_to_cluster(&connection, images.map(|(image, _)| image)).await?;
         }
-let mut routing = v1::RoutingSpec::from(spec.routing.clone());
-routing.publish_from.get_or_insert_default();
+        let mut routing = v1::RoutingSpec::from(spec.routing.clone());
+        routing.publish_from.get_or_insert_default();
         let request = v1::UpdateServiceRequest {
             reference: id.clone(),
             version: current.meta.version.0,

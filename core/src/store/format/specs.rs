@@ -164,7 +164,7 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         since(5, mode.is_job()),
         since(8, own.is_some()),
         since(15, *routing != RoutingSpec::default()),
-since(18, !routing.publish_from.is_empty()),
+        since(18, !routing.publish_from.is_empty()),
         since(16, *automation != AutomationSpec::default()),
         since(NODE_SCOPE, own.as_ref().is_some_and(|own| own.node_scoped)),
     ])

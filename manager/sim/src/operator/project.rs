@@ -264,7 +264,7 @@ fn update_config(role: Role, rng: &mut Rng) -> UpdateConfig {
 fn routing(name: &str, role: Role, rng: &mut Rng) -> RoutingSpec {
     let route = parse_route(&format!("host={}.test,port=80,tls=off", name.replace('_', "-"))).ok();
     RoutingSpec {
-publish_from: Vec::new(),
+        publish_from: Vec::new(),
         routes: route.into_iter().filter(|_| role == Role::Site).collect(),
         canary: (role == Role::Site && rng.chance(600)).then(|| CanarySpec {
             replicas: random_u32(rng, 1, 3),

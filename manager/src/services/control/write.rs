@@ -154,8 +154,8 @@ impl ControlService {
             .as_ref()
             .is_some_and(|spec| spec.automation.is_some());
         let has_routing = message.spec.as_ref().is_some_and(|spec| spec.routing.is_some());
-let routing = message.spec.as_ref().and_then(|spec| spec.routing.as_ref());
-let has_sources = routing.is_some_and(|it| it.publish_from.is_some());
+        let routing = message.spec.as_ref().and_then(|spec| spec.routing.as_ref());
+        let has_sources = routing.is_some_and(|it| it.publish_from.is_some());
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
         scope.check_images(&self.handle.view(), spec.task.container.images())?;
         // Keep the settings that an older client has dropped.
@@ -170,9 +170,9 @@ let has_sources = routing.is_some_and(|it| it.publish_from.is_some());
                 .probe
                 .or(old.spec.task.container.probe.clone());
         }
-if !has_sources && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
-spec.routing.keep_newest_options(&old.spec.routing);
-}
+        if !has_sources && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
+            spec.routing.keep_newest_options(&old.spec.routing);
+        }
         let mut version = Version(message.version);
         if !message.no_resolve_image {
             let view = self.handle.view();

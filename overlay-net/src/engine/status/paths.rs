@@ -30,7 +30,12 @@ impl Topology {
         Self {
             mesh_port: others.mesh.map(|mesh| mesh.port),
             live_peers: others.nodes.len().saturating_sub(others.down.len()),
-            plain_peers: others.nodes.keys().copied().filter(|it| has_containers(it) || !others.keys.contains_key(it)).collect(),
+            plain_peers: others
+                .nodes
+                .keys()
+                .copied()
+                .filter(|it| has_containers(it) || !others.keys.contains_key(it))
+                .collect(),
             translated: others
                 .tunnel()
                 .filter(|it| plan::tunnel::is_translated(it, observed))
@@ -52,18 +57,22 @@ impl NetStatus {
     /// Returns the blocked paths that traffic depends on. NAT blocks the plain tunnel, which encrypted networks do not need.
     pub fn blocked_paths(&self) -> impl Iterator<Item = (&SocketAddr, &Unreachable)> {
         let is_needed = |node: IpAddr| self.topology.plain_peers.contains(&node) || !self.mesh_reaches(node);
-        self.unreachable.iter().filter(move |(path, _)| is_needed(path.ip()))
+        self.unreachable
+            .iter()
+            .filter(move |(path, _)| is_needed(path.ip()))
     }
 
     fn mesh_reaches(&self, node: IpAddr) -> bool {
-        self.topology.mesh_port.is_some_and(|port| !self.unreachable.contains_key(&(node, port).into()))
+        self.topology
+            .mesh_port
+            .is_some_and(|port| !self.unreachable.contains_key(&(node, port).into()))
     }
 
     pub(super) fn path_problems(&self) -> Vec<Problem> {
         let topology = &self.topology;
         let unreachable = self.blocked_paths().map(|(node, silence)| {
             let mut problem = unreachable_problem(*node, *silence);
-if self.mesh_reaches(node.ip()) {
+            if self.mesh_reaches(node.ip()) {
                 problem.remedy +=
                     "; if either is behind NAT, forward the port to it and advertise its public address";
             }

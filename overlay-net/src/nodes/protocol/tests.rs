@@ -402,7 +402,11 @@ fn late_acknowledgement_ends_the_retries() {
 fn flush_skips_excepted_nodes() {
     let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
     protocol.handle(tables(&[]), now);
-    let flush = |ticket, except| Input::Flush { ticket, addresses: Vec::new(), except };
+    let flush = |ticket, except| Input::Flush {
+        ticket,
+        addresses: Vec::new(),
+        except,
+    };
     assert_eq!(
         protocol.handle(flush(1, [NODE].into()), now),
         [Output::Done { ticket: 1 }]

@@ -110,7 +110,12 @@ fn port() -> impl Strategy<Value = (PortKey, Published)> {
                 .flat_map(|host| dual_stack(0, *host).iter())
                 .map(|ip| SocketAddr::new(ip, 80));
             let published = Published {
-sources: hosts.iter().skip(1).flat_map(|host| dual_stack(8, *host).iter()).map(crate::address::Prefix::host).collect(),
+                sources: hosts
+                    .iter()
+                    .skip(1)
+                    .flat_map(|host| dual_stack(8, *host).iter())
+                    .map(Prefix::host)
+                    .collect(),
                 vip: if direct {
                     Addresses::default()
                 } else {
@@ -267,7 +272,7 @@ pub(super) fn example() -> Desired {
         records: Default::default(),
     };
     let published = Published {
-sources: Vec::new(),
+        sources: Vec::new(),
         vip: dual_stack(9, 200),
         backends: vec![SocketAddr::new(address(0, 10), 80)].into(),
         draining: Default::default(),

@@ -137,3 +137,16 @@ fn a_worker_with_a_damaged_database_and_a_missing_address_serves_again() -> Resu
     })?;
     finish(hosts)
 }
+
+#[test]
+fn a_blocked_plain_tunnel_is_no_problem_for_encrypted_networks() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &["two"])?;
+    hosts[1].run("iptables-nft", "-t raw -I PREROUTING -p udp --dport 2378 -j DROP")?;
+    hosts[0].create_web("web", &["--constraint=node.hostname==two", "-p", "8080:80"])?;
+    until("the service to answer", WAIT_TIMEOUT, || {
+        lan.net.get("198.51.100.11:8080")
+    })?;
+    hosts[0].shoal(&["network", "verify"])?;
+    finish(hosts)
+}

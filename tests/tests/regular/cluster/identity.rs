@@ -165,12 +165,27 @@ fn the_clone_of_a_manager_starts_no_manager() -> Result<()> {
         ensure!(std::fs::read_to_string(from.join("node/node.json"))?.contains("198.51.100.11"));
         Ok(())
     })?;
-    for file in ["node/node.json", "node/key.pem", "node/cert.pem", "node/ca.pem", "raft"] {
+    for file in [
+        "node/node.json",
+        "node/key.pem",
+        "node/cert.pem",
+        "node/ca.pem",
+        "raft",
+    ] {
         let mut copy = std::process::Command::new("cp");
-        ensure!(copy.arg("-aT").args([from.join(file), to.join(file)]).status()?.success());
+        ensure!(
+            copy.arg("-aT")
+                .args([from.join(file), to.join(file)])
+                .status()?
+                .success()
+        );
     }
     clone.spawn_daemon()?;
-    wait_output(&clone, "cluster info", "a clone of the manager that runs at 198.51.100.11")?;
+    wait_output(
+        &clone,
+        "cluster info",
+        "a clone of the manager that runs at 198.51.100.11",
+    )?;
     clone.shoal_fails(1, &["network", "create", "blue"])?;
     clone.shoal(&["cluster", "leave"])?;
     super::join(&clone, &hosts[0], "worker")?;

@@ -117,7 +117,7 @@ impl Layout {
                 .filter(|port| !is_elsewhere(port))
                 .copied()
                 .collect(),
-sources: service.publish_from.clone(),
+            sources: service.publish_from.clone(),
             port_vip: ingress_vip(service, networks),
             single: service.single,
         }

@@ -50,7 +50,12 @@ impl ServiceTables {
             } else {
                 layout.port_vip
             },
-sources: layout.sources.iter().filter(|it| it.applies_to(port.target)).map(|it| crate::network::node_side::to_prefix(&it.subnet)).collect(),
+            sources: layout
+                .sources
+                .iter()
+                .filter(|it| it.applies_to(port.target))
+                .map(|it| crate::network::node_side::to_prefix(&it.subnet))
+                .collect(),
             ..Published::default()
         });
         let mut tables = Self {

@@ -171,7 +171,7 @@ impl ValueGen {
             routes: self.list(Self::route),
             canary: self.maybe(Self::table_canary),
             single: self.flag(),
-publish_from: self.routing().publish_from,
+            publish_from: self.routing().publish_from,
         }
     }
 

@@ -14,7 +14,10 @@ impl ValueGen {
     pub(super) fn routing(&mut self) -> RoutingSpec {
         RoutingSpec {
             routes: self.list(Self::route),
-publish_from: self.list(|d| shoal_core::model::PortSource { target: d.flag().then_some(80), subnet: d.range().trunc() }),
+            publish_from: self.list(|d| shoal_core::model::PortSource {
+                target: d.flag().then_some(80),
+                subnet: d.range().trunc(),
+            }),
             canary: self.maybe(|d| CanarySpec {
                 replicas: d.number_u32(),
                 weight: d.maybe(Self::number_u32),

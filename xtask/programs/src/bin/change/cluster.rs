@@ -58,7 +58,7 @@ pub(crate) fn tables() -> Outcome<NetworkTables> {
             ports: Vec::new(),
             stack: None,
             routes: Vec::new(),
-publish_from: Vec::new(),
+            publish_from: Vec::new(),
             canary: None,
             single: false,
         };
