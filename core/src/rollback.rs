@@ -168,6 +168,7 @@ pub(crate) fn restore(
     // dynamic ports otherwise stay dynamic in the spec.
     if revision.ports != service.endpoint.ports {
         next.spec.ports.clone_from(&revision.ports);
+        next.spec.routing.restore_port_sources(revision);
     }
     next.endpoint = build_resolved(ctx, &next.spec, revision.networks.clone(), Some(service))?;
     next.payloads.clone_from(&revision.payloads);

@@ -104,6 +104,7 @@ fn task_json(objects: &Objects, networks: &[NetworkSummary]) -> Value {
         networks: objects.service.endpoint.networks.clone(),
         payloads: objects.service.payloads.clone(),
         docker_spec: String::new(),
+        publish_from: Vec::new(),
     };
     // For an unassigned task, pass no template, so that the golden files also cover a missing revision.
     let template = objects

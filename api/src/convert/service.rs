@@ -160,6 +160,7 @@ wire_struct!(Revision <=> v1::Revision {
     networks,
     payloads,
     docker_spec,
+    publish_from,
 });
 
 /// Converts the `mode` oneof of a message.

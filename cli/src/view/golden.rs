@@ -84,6 +84,7 @@ fn task_json(objects: &Objects) -> Value {
         networks: service.endpoint.networks.clone(),
         payloads: service.payloads.clone(),
         docker_spec: String::new(),
+        publish_from: Vec::new(),
     };
     // Pass no revision for an unassigned task, so that the output without one is tested too.
     task::json(&summary, task.node.as_ref().map(|_| &revision))

@@ -36,6 +36,7 @@ impl World {
             networks: Vec::new(),
             payloads: Vec::new(),
             docker_spec: String::new(),
+            publish_from: Vec::new(),
         };
         let task = Task {
             id: TaskId::mint(&mut ids),

@@ -1,6 +1,6 @@
 //! HTTP routes, the cluster's routing settings, and canaries.
 
-use super::{PortSource, Service, Slot, Timestamp};
+use super::{PortSource, Revision, Service, Slot, Timestamp};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::IpAddr, time::Duration};
@@ -21,6 +21,22 @@ impl RoutingSpec {
     /// Returns the name of an option that restricts clients and that the last release lacks.
     pub fn newest_restriction(&self) -> Option<&'static str> {
         (!self.publish_from.is_empty()).then_some("publish_from")
+    }
+
+    /// Adapts the limits to the ports of an earlier revision. A port without a limit gets the one that it had then.
+    pub(crate) fn restore_port_sources(&mut self, revision: &Revision) {
+        let targets = || revision.ports.iter().map(|port| port.target);
+        let open = Vec::from_iter(
+            targets().filter(|target| !self.publish_from.iter().any(|it| it.applies_to(*target))),
+        );
+        self.publish_from
+            .retain(|it| targets().any(|target| it.applies_to(target)));
+        self.publish_from.extend(
+            revision
+                .publish_from
+                .iter()
+                .filter(|it| open.iter().any(|target| it.applies_to(*target))),
+        );
     }
 
     /// Copies the options that a client of the last release drops when it sends a spec back.

@@ -458,4 +458,7 @@ pub struct Revision {
     /// The `docker_spec` of the service when the revision was created.
     #[serde(default)]
     pub docker_spec: String,
+    /// The last limits on `ports`. A rollback that publishes a port again restores them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub publish_from: Vec<PortSource>,
 }

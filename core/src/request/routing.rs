@@ -8,7 +8,8 @@ use crate::{
     canary,
     certificates::{self, OrderReport},
     model::{
-        AcmeAccount, CanaryStatus, Cluster, HostCertificate, Service, ServiceId, Timestamp, UpdateState,
+        AcmeAccount, CanaryStatus, Cluster, HostCertificate, Revision, Service, ServiceId, Timestamp,
+        UpdateState,
     },
     rejection::{Rejection, RejectionCode},
     resolve,
@@ -115,6 +116,21 @@ pub(super) fn begin_update(tx: &Transaction<'_>, old: &Service, mut next: Servic
         );
     }
     Ok(canary::with_status(&next, CanaryStatus::default()))
+}
+
+/// Copies the limits on the service's ports to its current revision.
+pub(super) fn record_port_sources(tx: &mut Transaction<'_>, service: &Service) {
+    let sources = &service.spec.routing.publish_from;
+    if let Some(revision) = tx
+        .view
+        .revision(&service.revision_key())
+        .filter(|it| it.publish_from != *sources)
+    {
+        tx.put(Revision {
+            publish_from: sources.clone(),
+            ..Revision::clone(revision)
+        });
+    }
 }
 
 pub(super) fn retry(tx: &mut Transaction<'_>, host: Option<&str>) -> PlanResult<()> {

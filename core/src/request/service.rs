@@ -331,6 +331,7 @@ pub(super) fn apply_update_with(
     {
         update.canary = None;
     }
+    routing::record_port_sources(tx, &next);
     previous_spec::record(tx, service, &mut next);
     let differs = next != *service;
     if differs {
@@ -472,6 +473,7 @@ fn revision(service: &Service) -> Revision {
         networks: service.endpoint.networks.clone(),
         payloads: service.payloads.clone(),
         docker_spec: service.spec.docker_spec.clone(),
+        publish_from: service.spec.routing.publish_from.clone(),
     }
 }
 

@@ -176,6 +176,7 @@ fn put(kind: usize, n: usize, flavour: usize) -> Change {
             networks: Vec::new(),
             payloads: Vec::new(),
             docker_spec: String::new(),
+            publish_from: Vec::new(),
         }
         .into(),
         3 => Stack {

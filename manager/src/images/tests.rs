@@ -89,6 +89,7 @@ fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
         networks: Vec::new(),
         payloads: Vec::new(),
         docker_spec: String::new(),
+        publish_from: Vec::new(),
     };
     let service = Service {
         id: ServiceId::LOWEST,

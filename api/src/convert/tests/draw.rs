@@ -680,6 +680,7 @@ impl ValueGen {
             networks: self.list(Self::resolved_use),
             payloads: self.list(Self::payload_key),
             docker_spec: self.text(),
+            publish_from: self.routing().publish_from,
         }
     }
 

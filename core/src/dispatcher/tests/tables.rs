@@ -184,6 +184,7 @@ fn revision(service: &Service) -> Revision {
         networks: service.endpoint.networks.clone(),
         payloads: Vec::new(),
         docker_spec: String::new(),
+        publish_from: Vec::new(),
     }
 }
 

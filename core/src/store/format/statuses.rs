@@ -191,6 +191,7 @@ impl Format {
             networks: _,
             payloads: _,
             docker_spec,
+            publish_from: _,
         } = revision;
         self.since(DOCKER_SPECS, docker_spec);
     }

@@ -33,6 +33,7 @@ fn log_without_networks(ids: &mut IdGen) -> RestoredState {
         networks: Vec::new(),
         payloads: Vec::new(),
         docker_spec: String::new(),
+        publish_from: Vec::new(),
     };
     let service = Service {
         id: service,

@@ -41,6 +41,10 @@ fn a_limited_port_serves_only_its_subnets_and_the_host() -> Result<()> {
         })?;
     }
     ensure!(host.running("web", 1)? == tasks);
+    host.shoal(&["service", "update", &add, "web"])?;
+    host.shoal(&["service", "update", "--publish-rm=80", &remove, "web"])?;
+    host.shoal(&["service", "rollback", "web"])?;
+    ensure!(served() == [true, true, false]);
     let refusal = host.shoal_fails(
         1,
         &["service", "update", "--publish-from-add=8080=10.0.0.0/8", "web"],
