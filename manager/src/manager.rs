@@ -118,13 +118,18 @@ pub enum StartError {
 impl StartError {
     /// Returns whether the manager's files are damaged, so that only the other managers or a backup have its state.
     pub fn is_damage(&self) -> bool {
-        matches!(self.storage(), Some(StorageError::Damaged { .. }))
+        matches!(
+            self.storage(),
+            Some(StorageError::Damaged { .. } | StorageError::Foreign { .. })
+        ) || matches!(self, Self::BadMemberFile { .. })
     }
 
     /// Returns whether the disk or its contents are at fault, rather than the installation.
     pub fn is_disk_fault(&self) -> bool {
-        self.storage()
-            .is_some_and(|it| !matches!(it, StorageError::TooNew { .. } | StorageError::InUse { .. }))
+        self.is_damage()
+            || self
+                .storage()
+                .is_some_and(|it| !matches!(it, StorageError::TooNew { .. } | StorageError::InUse { .. }))
     }
 
     fn storage(&self) -> Option<&StorageError> {

@@ -73,6 +73,7 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     // any request is served.
     let docker_listeners = bind_docker_sockets(&config, &instance);
     roles.start_from_disk().await?;
+    crate::reserve::refill(&config.state_dir);
     let listener = socket::bind(&config.socket_path())?;
     write_file(&config.pid_path(), format!("{}\n", std::process::id()).as_bytes())?;
     let stop = CancellationToken::new();

@@ -89,6 +89,7 @@ impl NodeDirs {
         check_permissions(&config.state_dir)?;
         let state = StateLock::acquire(&config.state_dir)?;
         restrict_to_root(&config.state_dir)?;
+        crate::reserve::release_if_needed(&config.state_dir);
         let state_dir = canonical(&config.state_dir)?;
         // Load the node's tag before creating the subdirectories. If `worker` already existed, a new state
         // directory would be mistaken for one from an older release.

@@ -73,6 +73,8 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     remove_dir(&config.run_dir)?;
     if purge {
         remove_dir(&config.state_dir)?;
+    } else {
+        crate::reserve::refill(&config.state_dir);
     }
     Ok(())
 }

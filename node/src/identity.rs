@@ -70,7 +70,10 @@ pub struct Identity {
 pub enum IdentityError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("cannot parse {path}: it is damaged or was not written by shoald")]
+    #[error(
+        "cannot parse {path}: it is damaged or was not written by shoald; restore it from a backup, or move the folders \
+         node, raft and worker out of the state directory and join again, which keeps the volumes"
+    )]
     Parse {
         path: PathBuf,
         #[source]
@@ -274,6 +277,7 @@ fn reject_copy(dir: &Path) -> Result<(), IdentityError> {
     let home = dir.join(HOME_FILE);
     let (recorded, created) = (read_file(&home)?, creation_time(dir));
     if recorded
+        .filter(|text| text.bytes().any(|byte| byte != 0))
         .zip(created)
         .is_none_or(|(recorded, created)| recorded == created)
     {

@@ -28,6 +28,7 @@ mod metrics;
 mod notify;
 pub mod programs;
 mod renewal;
+mod reserve;
 mod resolver;
 pub mod roles;
 mod router;

@@ -93,7 +93,8 @@ pub(crate) fn has_other_owner(run_dir: &Path, state_dir: &Path) -> Result<bool, 
 
 fn read_stored(state_dir: &Path) -> Result<Option<StoredTag>, TagError> {
     let path = state_dir.join(TAG_FILE);
-    let Some(text) = read_file(&path)? else {
+    // A failing disk can leave the file empty or zeroed. The run directory has the tag of any running container.
+    let Some(text) = read_file(&path)?.filter(|text| text.bytes().any(|byte| byte != 0)) else {
         return Ok(None);
     };
     let (tag, created) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));

@@ -30,6 +30,8 @@ pub enum RecordError {
         #[source]
         source: sled::Error,
     },
+    #[error("the metadata of the image store in {path} has lost its contents", path = path.display())]
+    Emptied { path: PathBuf },
     /// A record was written by a newer version.
     #[error(
         "record {key:?} of the image store has version {found}, and this program reads up to {VERSION}; upgrade it"
@@ -45,6 +47,21 @@ pub enum RecordError {
     /// The disk is full or a file operation failed.
     #[error(transparent)]
     Disk(#[from] crate::content::disk::DiskError),
+}
+
+impl RecordError {
+    /// Returns whether opening the database again cannot help.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Emptied { .. }
+                | Self::Damaged { .. }
+                | Self::Database {
+                    source: sled::Error::Corruption { .. } | sled::Error::ReportableBug(_),
+                    ..
+                }
+        )
+    }
 }
 
 /// The metadata of a stored image.

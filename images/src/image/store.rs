@@ -49,7 +49,15 @@ impl ImageStore {
         std::fs::create_dir_all(dir).on("create", dir)?;
         // Open the database first. Its lock keeps this process from cleaning up a store that another one
         // uses.
-        let records = Records::open(&dir.join("meta"))?;
+        let open = || Records::open(&dir.join("meta")).and_then(|records| records.images().map(|_| records));
+        let records = match open() {
+            Err(error) if error.is_damage() => {
+                tracing::error!(%error, "setting the images aside; they are fetched again");
+                set_aside(dir)?;
+                open()?
+            }
+            opened => opened?,
+        };
         let content = BlobStore::open(dir)?;
         probe_once(dir, &content)?;
         let store = Self {
@@ -180,6 +188,22 @@ impl ImageStore {
         }
         Ok(garbage)
     }
+}
+
+/// Renames a damaged database, and the blobs that garbage collection would delete without it. They may be an image's only copy.
+fn set_aside(dir: &Path) -> Result<(), DiskError> {
+    for path in ["blobs", "meta"]
+        .map(|name| dir.join(name))
+        .into_iter()
+        .filter(|path| path.exists())
+    {
+        let aside = path.with_extension("damaged");
+        if aside.exists() {
+            std::fs::remove_dir_all(&aside).on("remove", &aside)?;
+        }
+        std::fs::rename(&path, aside).on("rename", &path)?;
+    }
+    Ok(())
 }
 
 /// A guard that protects digests from garbage collection.

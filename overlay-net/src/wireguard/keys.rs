@@ -35,7 +35,15 @@ impl Keys {
             tracing::warn!("the system clock was set back; rotating the WireGuard key");
         }
         Ok(Self {
-            own: PrivateKey::load_or_create(path)?,
+            own: match PrivateKey::load_or_create(path) {
+                Err(KeyError::Length { .. }) => {
+                    tracing::error!("the WireGuard key is damaged; generating a new one");
+                    fs::rename(path, path.with_extension("damaged"))
+                        .map_err(|source| failed(path, source))?;
+                    PrivateKey::load_or_create(path)?
+                }
+                loaded => loaded?,
+            },
             next: PrivateKey::load(&path.with_extension("next")),
             path: path.to_owned(),
             clock_set_back,

@@ -54,7 +54,14 @@ struct State {
 
 impl Database {
     pub(super) fn open(path: &Path) -> Result<Self, RecordError> {
+        let existed = path.join("db").exists();
         let db = open(path)?;
+        // sled silently starts afresh if it cannot read its log.
+        if existed && !db.0.was_recovered() {
+            return Err(RecordError::Emptied {
+                path: path.to_owned(),
+            });
+        }
         let contents = read_all(path, &db.0)?;
         let state = Mutex::new(State {
             db: Some(db),

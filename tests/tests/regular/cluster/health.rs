@@ -53,12 +53,22 @@ fn tasks_leave_a_full_worker_and_a_full_manager_accepts_removals() -> Result<()>
         disk: Some("96m"),
         ..HostOptions::default()
     };
-    let hosts = cluster_with(&lan, &["one"], &["two"], &options)?;
+    let mut hosts = cluster_with(&lan, &["one"], &["two"], &options)?;
     let one = &hosts[0];
     one.create("web", &["--replicas=3", "--init"], &SLEEP)?;
     hosts[1].fill_disk()?;
     expect_avoided(one, "two", "disk-full")?;
     one.fill_disk()?;
+    until(
+        "the fault that cannot be stored to be listed",
+        WAIT_TIMEOUT,
+        || {
+            ensure!(str::from_utf8(&one.shoal_output(&["status"])?.stdout)?.contains("node one: disk-full"));
+            Ok(())
+        },
+    )?;
+    hosts[0].restart_daemon()?;
+    let one = &hosts[0];
     one.shoal(&["service", "rm", "web"])?;
     ensure!(
         one.shoal_fails(1, &["network", "create", "blue"])?
@@ -126,6 +136,9 @@ fn a_worker_with_a_damaged_database_and_a_missing_address_serves_again() -> Resu
         ],
     )?;
     damage(&mut hosts[1], "worker/db")?;
+    for file in ["runtime/meta/db", "tag", "node/home"] {
+        fs::write(hosts[1].external_path(&hosts[1].state_dir().join(file)), "")?;
+    }
     hosts[1].set_daemon_args(&["--metrics-address", "198.51.100.99:9323"]);
     hosts[1].start_daemon()?;
     hosts[1].run("ip", "address add 198.51.100.99/32 dev lo")?;
