@@ -46,6 +46,9 @@ pub enum Subject {
     Alert(String),
 }
 
+/// The conditions of nodes, which may not have reached the store.
+pub type ReportedConditions = BTreeMap<NodeId, BTreeSet<crate::model::NodeCondition>>;
+
 /// What the leader knows besides the store.
 #[derive(Debug, Default)]
 pub struct Observations<'a> {
@@ -57,6 +60,7 @@ pub struct Observations<'a> {
     pub proxies: BTreeMap<NodeId, String>,
     /// The Raft ids of the managers that do not respond.
     pub silent_managers: BTreeSet<u64>,
+    pub conditions: ReportedConditions,
 }
 
 /// Returns all problems, sorted by subject.

@@ -13,7 +13,8 @@ use crate::{driver::DriverHandle, leader_tasks::LeaderTask, problems};
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use shoal_core::{
     alerts::{Notification, ProblemTracker},
-    model::{AlertFormat, AlertReceiver},
+    model::{AlertFormat, AlertReceiver, NodeCondition},
+    problems::Subject,
     request::{AlertChange, Request},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -80,6 +81,39 @@ impl LeaderTask for AlertSender {
                 }
             }
         }
+    }
+}
+
+/// Tells the receivers that the cluster's only manager is ending, since no other leader will.
+pub(crate) async fn report_storage_failure(view: &shoal_core::store::StoreView, cause: &str) {
+    let ([node], Some(cluster)) = (&Vec::from_iter(view.managers())[..], view.cluster()) else {
+        return;
+    };
+    let (subject, condition) = (Subject::Node(node.name().to_owned()), NodeCondition::DiskFailed);
+    let problem = subject.has(
+        condition.name(),
+        format!("the only manager has stopped: {cause}"),
+        condition.problem(node.name()).remedy,
+    );
+    let message = &Message::new(
+        view,
+        Notification {
+            groups: [(subject, vec![problem])].into(),
+            open: 1,
+            ..Notification::default()
+        },
+    );
+    let receivers = cluster
+        .status
+        .alerts
+        .values()
+        .filter(|it| it.spec.format != AlertFormat::Heartbeat);
+    for error in futures::future::join_all(receivers.map(|it| send(&it.spec, message)))
+        .await
+        .into_iter()
+        .filter_map(Result::err)
+    {
+        tracing::warn!(error, "cannot deliver an alert");
     }
 }
 

@@ -340,6 +340,13 @@ impl Manager {
                 (&mut self.driver).await
             }
         };
+        if let Ok(DriverExit::Storage(error)) = &exit {
+            crate::alerts::report_storage_failure(
+                &self.components.handle.view(),
+                &shoal_core::error_chain(error),
+            )
+            .await;
+        }
         self.components.peers_shutdown.cancel();
         self.components.nodes.close_idle();
         if timeout(DRAIN_TIMEOUT, &mut self.server).await.is_err() {

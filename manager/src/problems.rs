@@ -21,6 +21,12 @@ pub async fn list(handle: &DriverHandle) -> Vec<Problem> {
         wall: wall_now(),
         certificates: route_certificates(&view),
         proxies: handle.proxy_reports.problems(),
+        // With several managers, a node may have reported to another since, and a leader with a broken disk hands over.
+        conditions: if members.len() == 1 {
+            handle.conditions.borrow().clone()
+        } else {
+            [].into()
+        },
         silent_managers: members
             .iter()
             .filter(|it| !it.is_responsive)

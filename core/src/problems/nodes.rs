@@ -57,6 +57,12 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
     };
     let reported = node.description.iter().flat_map(|it| &it.problems);
     let mut problems = Vec::from_iter(reported.map(|it| subject.has(kind(it), &it.what, &it.remedy)));
+    for condition in seen.conditions.get(&node.id).into_iter().flatten() {
+        if problems.iter().all(|it| it.kind != condition.name()) {
+            let NodeProblem { what, remedy } = condition.problem(name);
+            problems.push(subject.has(condition.name(), what, remedy));
+        }
+    }
     if node
         .manager
         .as_ref()

@@ -110,6 +110,8 @@ pub struct DriverHandle {
     leader: watch::Receiver<LeaderState>,
     sessions: Arc<AtomicU64>,
     pub(crate) proxy_reports: ProxyReports,
+    /// The conditions that nodes last reported to this manager. A leader with a broken disk cannot store them.
+    pub(crate) conditions: watch::Sender<shoal_core::problems::ReportedConditions>,
     metrics: ManagerMetrics,
 }
 
@@ -139,6 +141,7 @@ impl DriverHandle {
             leader,
             sessions: Arc::new(AtomicU64::new(0)),
             proxy_reports: ProxyReports::default(),
+            conditions: watch::Sender::default(),
             metrics,
         }
     }
@@ -253,6 +256,11 @@ impl DriverHandle {
         self.leader.clone()
     }
 
+    fn record_conditions(&self, node: &NodeId, description: &NodeDescription) {
+        self.conditions
+            .send_modify(|all| drop(all.insert(node.clone(), description.conditions.clone())));
+    }
+
     /// Opens a session, replacing the node's previous one. Its first message is an `Opening`.
     pub async fn open_session(
         &self,
@@ -261,6 +269,7 @@ impl DriverHandle {
     ) -> Result<SessionFeed, WriteError> {
         let number = self.sessions.fetch_add(1, Ordering::Relaxed);
         let (messages, received) = mpsc::channel(SESSION_QUEUE_LEN);
+        self.record_conditions(&node, &description);
         let description = Box::new(description);
         self.session_command(Command::OpenSession {
             node: node.clone(),
@@ -323,6 +332,7 @@ impl SessionFeed {
     }
 
     pub async fn update_description(&self, description: NodeDescription) -> Result<(), WriteError> {
+        self.handle.record_conditions(&self.node, &description);
         let (node, description) = (self.node.clone(), Box::new(description));
         self.handle
             .session_input(Input::DescriptionChanged { node, description })

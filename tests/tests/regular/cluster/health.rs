@@ -156,7 +156,15 @@ fn a_blocked_plain_tunnel_is_no_problem_for_encrypted_networks() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     hosts[1].run("iptables-nft", "-t raw -I PREROUTING -p udp --dport 2378 -j DROP")?;
-    hosts[0].create_web("web", &["--constraint=node.hostname==two", "-p", "8080:80"])?;
+    hosts[0].create_web(
+        "web",
+        &[
+            "--network=bridge",
+            "--constraint=node.hostname==two",
+            "-p",
+            "8080:80",
+        ],
+    )?;
     until("the service to answer", WAIT_TIMEOUT, || {
         lan.net.get("198.51.100.11:8080")
     })?;

@@ -11,7 +11,14 @@ fn a_limited_port_serves_only_its_subnets_and_the_host() -> Result<()> {
     let bound = format!("{HOST_V4}:8081:80");
     host.create_web(
         "web",
-        &["-p", "8080:80", "-p", &bound, "--publish-from=80=2001:db8::/64"],
+        &[
+            "-p",
+            "8080:80",
+            "-p",
+            &bound,
+            "--network=bridge",
+            "--publish-from=80=2001:db8::/64",
+        ],
     )?;
     let addresses = [
         format!("{HOST_V4}:8080"),
@@ -69,7 +76,7 @@ fn ipv6_clients_reach_an_ipv4_program_through_the_firewall() -> Result<()> {
         })
     };
     wait_served()?;
-    host.signal("KILL", &host.only_process("shoal-net")?.to_string())?;
+    host.signal("-KILL", &host.only_process("shoal-net")?.to_string())?;
     wait_served()?;
     host.run(
         "ip6tables-nft",
