@@ -1,11 +1,11 @@
 //! Dumps other tools' chains, to find out whether they block our packets.
 //!
-//! Three kinds of rules are recognized: jumps, those that stop all packets, and those that accept all packets on a link.
+//! Four kinds of rules are recognized: jumps, those that stop all packets or some, and those that accept all packets on a link.
 
 use super::{RuleLocation, RuleState, read_base, read_rule, read_verdict};
 use crate::netlink::{Attributes, NetlinkError, attributes, u32_be};
 use crate::nft::wire::{self, nft};
-use crate::nft::{ChainType, Family, Hook, NftSocket, TableFamily, TableName, Verdict};
+use crate::nft::{ChainType, Expression, Family, Hook, NftSocket, TableFamily, TableName, Verdict};
 
 /// A chain that belongs to another tool.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +33,8 @@ pub struct ForeignRule {
     pub rule: RuleState,
     /// Whether the rule unconditionally drops or rejects.
     pub stops_all: bool,
+    /// The conditions under which the rule drops or rejects, if they only compare the packet's links, addresses and ports.
+    pub denies: Option<Vec<Expression>>,
     /// The link and direction for which the rule accepts all packets.
     pub accepts: Option<LinkMatch>,
     /// The chain to which the rule jumps.
@@ -85,9 +87,11 @@ impl NftSocket {
                     RuleLocation::of_rule(&list).filter(|named| !named.table.starts_with(ours))
                 {
                     let (table, chain) = (named.table.to_owned(), named.chain.to_owned());
+let denies = denial(&list);
                     let rule = ForeignRule {
                         rule: read_rule(&list),
-                        stops_all: stops_all(&list),
+stops_all: denies.as_ref().is_some_and(Vec::is_empty),
+denies,
                         accepts: accepts(&list),
                         jump: jump(&list),
                     };
@@ -159,26 +163,31 @@ fn jump(list: &Attributes<'_>) -> Option<String> {
     }
 }
 
-/// Returns whether a rule drops or rejects unconditionally, apart from counting and logging.
-fn stops_all(list: &Attributes<'_>) -> bool {
+/// Returns the conditions of a rule that drops or rejects, apart from counting and logging.
+fn denial(list: &Attributes<'_>) -> Option<Vec<Expression>> {
+let mut conditions = Vec::new();
     let expressions = list.clone().get(wire::NFTA_RULE_EXPRESSIONS).unwrap_or_default();
     for (_, expression) in attributes(expressions) {
         let fields = attributes(expression);
-        let data = attributes(fields.clone().get(wire::NFTA_EXPR_DATA).unwrap_or_default());
+let encoded = fields.clone().get(wire::NFTA_EXPR_DATA).unwrap_or_default();
+let data = attributes(encoded);
         match fields.text(wire::NFTA_EXPR_NAME) {
             Some("counter" | "log") => {}
             // `iptables-nft` writes some rules with xtables compatibility expressions.
             Some("match") if data.clone().text(1) == Some("comment") => {}
-            Some("target") => return data.text(1) == Some("REJECT"),
-            Some("reject") => return true,
+            Some("target") => return (data.text(1) == Some("REJECT")).then_some(conditions),
+            Some("reject") => return Some(conditions),
             Some("immediate") => {
                 let verdict = attributes(data.get(2).unwrap_or_default()).get(wire::NFTA_DATA_VERDICT);
-                return verdict.and_then(read_verdict) == Some(Verdict::Drop);
+                return (verdict.and_then(read_verdict) == Some(Verdict::Drop)).then_some(conditions);
             }
-            _ => return false,
-        }
-    }
-    false
+other => {
+let name = ["meta", "payload", "bitwise", "cmp", "range"].into_iter().find(|it| Some(*it) == other)?;
+conditions.push(Expression { name, data: encoded.to_vec() });
+}
+}
+}
+None
 }
 
 /// Returns the link match of a rule that has no other condition and only counts, logs and accepts.

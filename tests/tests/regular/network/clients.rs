@@ -85,3 +85,25 @@ fn ipv6_clients_reach_an_ipv4_program_through_the_firewall() -> Result<()> {
     ensure!(outside.net.get(&address).is_err());
     host.finish()
 }
+
+#[test]
+fn ufw_decides_about_the_clients_that_its_input_rules_deny() -> Result<()> {
+    let host = Host::with_busybox("deny")?;
+    let outside = Outside::new(&host)?;
+    host.create_web("web", &["--network=bridge", "-p", "8080:80"])?;
+    host.run("iptables-nft", "-N ufw-user-input")?;
+    for (change, is_served) in [
+        ("-A INPUT -j ufw-user-input", true),
+        ("-A ufw-user-input -p tcp --dport 8080 -j REJECT", false),
+        ("-I ufw-user-input -s 192.0.2.9 -j ACCEPT", true),
+        ("-F ufw-user-input", true),
+        ("-A ufw-user-input -s 192.0.2.0/27 -j DROP", false),
+    ] {
+        host.run("iptables-nft", change)?;
+        until(change, WAIT_TIMEOUT, || {
+            ensure!(outside.net.get(&format!("{HOST_V4}:8080")).is_ok() == is_served);
+            Ok(())
+        })?;
+    }
+    host.finish()
+}
