@@ -138,7 +138,9 @@ pub enum VolumeError {
     #[error("volume {name:?} is kept")]
     Kept { name: String },
     /// The volume's record is corrupt.
-    #[error("the record of volume {name:?} cannot be read")]
+    #[error(
+        "the record of volume {name:?} cannot be read; its data is untouched, so restore its volume.json"
+    )]
     Record {
         name: String,
         #[source]

@@ -117,6 +117,11 @@ pub(crate) async fn report_storage_failure(view: &shoal_core::store::StoreView, 
     }
 }
 
+/// Returns whether the last delivery has reached nobody.
+fn has_failed(receiver: &AlertReceiver) -> bool {
+    !receiver.error.is_empty() && !receiver.error.starts_with(delivery::PARTLY_DELIVERED)
+}
+
 impl AlertSender {
     /// Sends and records what is due. Returns the receiver's new state when it may be served again.
     async fn serve(
@@ -128,11 +133,14 @@ impl AlertSender {
         let is_heartbeat = receiver.spec.format == AlertFormat::Heartbeat;
         let due = due.filter(|_| !is_heartbeat);
         // After a failure, only a delivery shows that the receiver works again. It gets a test if nothing is due any more.
-        if due.is_some() || is_heartbeat || !receiver.error.is_empty() {
+        if due.is_some() || is_heartbeat || has_failed(&receiver) {
             let message = Message::new(&self.0.view(), due.clone().unwrap_or_default());
-            receiver.error = send(&receiver.spec, &message).await.err().unwrap_or_default();
+            receiver.error = delivery::send_patiently(&receiver.spec, &message)
+                .await
+                .err()
+                .unwrap_or_default();
         }
-        if let Some(delivered) = due.filter(|_| receiver.error.is_empty()) {
+        if let Some(delivered) = due.filter(|_| !has_failed(&receiver)) {
             receiver.notified = delivered.notified;
         }
         if receiver != stored {
@@ -147,7 +155,7 @@ impl AlertSender {
             // The next check repeats a write that fails.
             drop(timeout(RECORD_TIMEOUT, self.0.propose(request, None)).await);
         }
-        if !receiver.error.is_empty() {
+        if has_failed(&receiver) {
             tracing::warn!(name, error = receiver.error, "cannot deliver an alert");
             sleep(RETRY_DELAY).await;
         } else if is_heartbeat {

@@ -16,8 +16,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A disk that takes longer for one synced block is frozen. A busy one needs a few seconds.
 const FROZEN_AFTER: Duration = Duration::from_secs(20);
 
-/// A disk is full unless it can store an update of the assignments of this size.
-const UPDATE_BYTES: usize = 512 << 10;
+/// A disk is full unless it can store an update of the assignments of this size. That takes 13 MiB, and a manager's
+/// log refuses writes below 12.
+const UPDATE_BYTES: usize = 6 << 20;
 
 /// Keeps the disk's condition in `description` up to date, until it is dropped.
 pub(crate) async fn monitor(dir: PathBuf, description: watch::Sender<NodeDescription>) {

@@ -1,7 +1,9 @@
 //! Delivers one message to a webhook or a mail server. No error quotes the URL, which is a secret.
 
 use super::Message;
-use lettre::{AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor, message::header::ContentType};
+use lettre::{
+    AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor, address::Envelope, message::header::ContentType,
+};
 use reqwest::{Url, header::CONTENT_TYPE, redirect::Policy};
 use shoal_core::{
     error_chain,
@@ -14,13 +16,42 @@ use tower::BoxError;
 /// Shorter than a client waits for `AddAlert`.
 const SEND_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// A mail server may filter a message before it accepts it. Giving up meanwhile would send the message twice.
+const MAIL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Some recipients have received a mail, so it must not be repeated.
+#[derive(Debug, thiserror::Error)]
+#[error("{PARTLY_DELIVERED} {0}")]
+struct PartlyDelivered(String);
+
+/// Begins the text of that error.
+pub(super) const PARTLY_DELIVERED: &str = "the mail server has refused";
+
 /// Maximum number of characters of an error, which may quote a mail server and is replicated.
 const MAX_ERROR_CHARS: usize = 500;
 
+/// Sends a message while a client waits.
 pub(crate) async fn send(spec: &AlertSpec, message: &Message) -> Result<(), String> {
-    match timeout(SEND_TIMEOUT, deliver(spec, message)).await {
+    send_within(SEND_TIMEOUT, spec, message).await
+}
+
+pub(super) async fn send_patiently(spec: &AlertSpec, message: &Message) -> Result<(), String> {
+    send_within(
+        if spec.format == AlertFormat::Mail {
+            MAIL_TIMEOUT
+        } else {
+            SEND_TIMEOUT
+        },
+        spec,
+        message,
+    )
+    .await
+}
+
+async fn send_within(limit: Duration, spec: &AlertSpec, message: &Message) -> Result<(), String> {
+    match timeout(limit, deliver(spec, message)).await {
         Ok(result) => result.map_err(|error| format!("{:.MAX_ERROR_CHARS$}", error_chain(&*error))),
-        Err(_elapsed) => Err(format!("the receiver did not respond within {SEND_TIMEOUT:?}")),
+        Err(_elapsed) => Err(format!("the receiver did not respond within {limit:?}")),
     }
 }
 
@@ -70,11 +101,34 @@ async fn mail(mut url: Url, spec: &AlertSpec, message: &Message) -> Result<(), B
     if url.scheme() == "smtp" && url.password().is_some() {
         url.set_query(Some("tls=required"));
     }
-    let server =
-        spawn_blocking(move || AsyncSmtpTransport::<Tokio1Executor>::from_url(url.as_str())).await??;
-    server
-        .build::<Tokio1Executor>()
-        .send(mail.header(ContentType::TEXT_PLAIN).body(message.text())?)
-        .await?;
-    Ok(())
+    let mail = mail.header(ContentType::TEXT_PLAIN).body(message.text())?;
+    let (sender, recipients) = (mail.envelope().from(), mail.envelope().to());
+    // The path is the name in EHLO. Many servers refuse a host name without a domain.
+    if let Some(sender) = sender.filter(|_| url.path().len() <= 1) {
+        url.set_path(sender.domain());
+    }
+    let server = spawn_blocking(move || AsyncSmtpTransport::<Tokio1Executor>::from_url(url.as_str()))
+        .await??
+        .build::<Tokio1Executor>();
+    let error = match server.send_raw(mail.envelope(), &mail.formatted()).await {
+        Err(error) if recipients.len() > 1 && error.status().is_some() => error,
+        result => return Ok(result.map(drop)?),
+    };
+    // One deleted mailbox must not keep an alert from the others.
+    let mut refused = Vec::new();
+    for recipient in recipients {
+        let envelope = Envelope::new(sender.cloned(), vec![recipient.clone()])?;
+        refused.extend(
+            server
+                .send_raw(&envelope, &mail.formatted())
+                .await
+                .err()
+                .map(|it| format!("{recipient}: {it}")),
+        );
+    }
+    match refused.len() {
+        0 => Ok(()),
+        all if all == recipients.len() => Err(error.into()),
+        _ => Err(PartlyDelivered(refused.join("; ")).into()),
+    }
 }

@@ -55,8 +55,11 @@ pub(super) fn plan(tag: &Tag, observed: &Observed, changes: &mut Vec<Change>) {
 
 /// Returns the conditions of the operator's `ufw deny` and `ufw reject` rules for incoming traffic, which DNAT would bypass.
 pub(super) fn ufw_denials(family: Family, observed: &Observed) -> impl Iterator<Item = &Vec<Expression>> {
-    let chains = in_table(family, observed).filter(|it| it.chain.starts_with("ufw") && it.chain.ends_with("-user-input"));
-    chains.flat_map(|it| &it.rules).filter_map(|rule| rule.denies.as_ref())
+    let chains = in_table(family, observed)
+        .filter(|it| it.chain.starts_with("ufw") && it.chain.ends_with("-user-input"));
+    chains
+        .flat_map(|it| &it.rules)
+        .filter_map(|rule| rule.denies.as_ref())
 }
 
 /// Returns the chains that block our packets and that Shoal does not modify.

@@ -79,8 +79,8 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
         all([local_port_key(), redirect(family, PUBLISHED, Register(0))]),
     ];
     let mut limits = source_limits(&mut rules, family, desired);
-// Without DNAT, these packets meet ufw's rules. If an earlier one allows them, `shoal-net` proxies them.
-limits.extend(super::foreign::ufw_denials(family, observed).map(|it| then(it.clone(), &Verdict::Accept)));
+    // Without DNAT, these packets meet ufw's rules. If an earlier one allows them, `shoal-net` proxies them.
+    limits.extend(super::foreign::ufw_denials(family, observed).map(|it| then(it.clone(), &Verdict::Accept)));
     rules.chain(
         "published",
         base(ChainType::Nat, Hook::Prerouting, BEFORE_OTHERS_NAT),

@@ -113,6 +113,10 @@ fn read(path: &Path, file: &File) -> Result<PrivateKey, KeyError> {
         path: path.to_owned(),
         source,
     })?;
+    // A failing disk can zero a file. That key would be no secret, so it counts as missing.
+    if bytes.iter().all(|byte| *byte == 0) {
+        bytes.clear();
+    }
     let found = bytes.len();
     let bytes: [u8; 32] = bytes.try_into().map_err(|_other| KeyError::Length {
         path: path.to_owned(),

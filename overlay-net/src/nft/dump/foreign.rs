@@ -87,11 +87,11 @@ impl NftSocket {
                     RuleLocation::of_rule(&list).filter(|named| !named.table.starts_with(ours))
                 {
                     let (table, chain) = (named.table.to_owned(), named.chain.to_owned());
-let denies = denial(&list);
+                    let denies = denial(&list);
                     let rule = ForeignRule {
                         rule: read_rule(&list),
-stops_all: denies.as_ref().is_some_and(Vec::is_empty),
-denies,
+                        stops_all: denies.as_ref().is_some_and(Vec::is_empty),
+                        denies,
                         accepts: accepts(&list),
                         jump: jump(&list),
                     };
@@ -165,12 +165,12 @@ fn jump(list: &Attributes<'_>) -> Option<String> {
 
 /// Returns the conditions of a rule that drops or rejects, apart from counting and logging.
 fn denial(list: &Attributes<'_>) -> Option<Vec<Expression>> {
-let mut conditions = Vec::new();
+    let mut conditions = Vec::new();
     let expressions = list.clone().get(wire::NFTA_RULE_EXPRESSIONS).unwrap_or_default();
     for (_, expression) in attributes(expressions) {
         let fields = attributes(expression);
-let encoded = fields.clone().get(wire::NFTA_EXPR_DATA).unwrap_or_default();
-let data = attributes(encoded);
+        let encoded = fields.clone().get(wire::NFTA_EXPR_DATA).unwrap_or_default();
+        let data = attributes(encoded);
         match fields.text(wire::NFTA_EXPR_NAME) {
             Some("counter" | "log") => {}
             // `iptables-nft` writes some rules with xtables compatibility expressions.
@@ -181,13 +181,18 @@ let data = attributes(encoded);
                 let verdict = attributes(data.get(2).unwrap_or_default()).get(wire::NFTA_DATA_VERDICT);
                 return (verdict.and_then(read_verdict) == Some(Verdict::Drop)).then_some(conditions);
             }
-other => {
-let name = ["meta", "payload", "bitwise", "cmp", "range"].into_iter().find(|it| Some(*it) == other)?;
-conditions.push(Expression { name, data: encoded.to_vec() });
-}
-}
-}
-None
+            other => {
+                let name = ["meta", "payload", "bitwise", "cmp", "range"]
+                    .into_iter()
+                    .find(|it| Some(*it) == other)?;
+                conditions.push(Expression {
+                    name,
+                    data: encoded.to_vec(),
+                });
+            }
+        }
+    }
+    None
 }
 
 /// Returns the link match of a rule that has no other condition and only counts, logs and accepts.

@@ -37,7 +37,9 @@ fn receive_mail(mut stream: &TcpStream) -> Result<String> {
             stream.write_all(b"354 continue\r\n")?;
             mail.extend(lines.by_ref().take_while(|it| it != "."));
         }
-        stream.write_all(b"250 ok\r\n")?;
+        let is_refused =
+            command.contains("gone@") || (command.starts_with("EHLO") && command != "EHLO a.test");
+        stream.write_all(if is_refused { b"550 no\r\n" } else { b"250 ok\r\n" })?;
     }
     Ok(mail.join("\n"))
 }
@@ -60,6 +62,15 @@ fn a_crash_loop_is_sent_once_and_its_end_by_the_next_leader() -> Result<()> {
     let next = || -> Result<Value> { Ok(serde_json::from_str(&hook.recv_timeout(ALERT_TIMEOUT)??)?) };
     let one = &hosts[0];
     let mail = ["mail", "--mail-from=shoal@a.test", "--mail-to=ops@a.test"];
+    let partial = add(
+        one,
+        &format!("smtp://{SWITCH}"),
+        &[&mail[..], &["--mail-to=gone@a.test"]].concat(),
+    )?;
+    ensure!(
+        str::from_utf8(&partial.stderr)?.contains("has refused gone@a.test"),
+        "{partial:?}"
+    );
     for (url, args, is_accepted) in [
         (format!("http://{SWITCH}:82/hush"), &["closed"][..], false),
         (format!("smtp://ops:hush@{SWITCH}"), &mail, false),
