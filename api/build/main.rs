@@ -32,8 +32,9 @@ const REDACTED: [&str; 14] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 31] = [
+const FILES: [&str; 32] = [
     "access",
+    "addresses",
     "alerts",
     "audit",
     "automation",

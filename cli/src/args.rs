@@ -67,6 +67,9 @@ pub(crate) enum Command {
     /// Manage the tokens of scripts and CI jobs
     #[command(subcommand)]
     Token(commands::token::TokenCommand),
+    /// Manage floating IP addresses
+    #[command(subcommand)]
+    Address(commands::address::AddressCommand),
     /// List the cluster's problems; exits with 1 if there are any
     Status(crate::output::ListArgs),
     /// Send lasting problems to a webhook or by mail

@@ -2,6 +2,7 @@
 //!
 //! A command makes no decisions about the cluster: it sends requests, displays the responses and waits.
 
+pub(crate) mod address;
 pub(crate) mod alert;
 mod archive;
 pub(crate) mod attach;
@@ -154,6 +155,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Node(command) => node::run(&client, command).await,
         Command::Job(command) => job::run(&client, command).await,
         Command::Status(list) => status::run(&client, list).await,
+        Command::Address(command) => address::run(&client, command).await,
         Command::Alert(command) => alert::run(&client, command).await,
         Command::DebugBundle(args) => debug_bundle::run(&client, args).await,
         Command::Route(command) => route::run(&client, command).await,

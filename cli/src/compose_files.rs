@@ -35,9 +35,9 @@ pub(crate) struct ComposeArgs {
     /// Fail on unsupported options, and on anything that a deploy would leave out
     #[arg(long)]
     pub(crate) strict: bool,
-    /// Translate Traefik's labels into routes, and refuse those that have no equivalent
-    #[arg(long)]
-    traefik_labels: bool,
+    /// Translate Traefik's labels into routes, and refuse those that have no equivalent; a stack remembers this
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub(crate) traefik_labels: Option<bool>,
 }
 
 /// The sources of the stack's name.
@@ -52,6 +52,10 @@ pub(crate) struct StackName<'a> {
 impl ComposeArgs {
     /// Loads the files and prints all diagnostics.
     pub(crate) fn load(&self, name: StackName<'_>, skip_interpolation: bool) -> Result<Loaded> {
+        self.read(name, skip_interpolation)?.load()
+    }
+
+    pub(crate) fn read(&self, name: StackName<'_>, skip_interpolation: bool) -> Result<ComposeFiles> {
         let mut options = self.options(name, skip_interpolation);
         let mut files = LocalFiles::default();
         let mut paths = self.files.clone();
@@ -70,27 +74,12 @@ impl ComposeArgs {
             .map(|path| read_source(path))
             .collect::<Result<_>>()?;
         options.project_dir = self.project_dir(&paths)?;
-        let mut loaded = shoal_compose::load(&options, &mut files);
-        loaded.implicit_override = implicit_override;
-        loaded.files_read.iter_mut().for_each(shorten);
-        loaded.stack.iter_mut().for_each(disable_create_for_files);
-        let (errors, warnings): (Vec<_>, Vec<_>) = loaded
-            .diagnostics
-            .iter()
-            .partition(|diagnostic| diagnostic.severity == Severity::Error);
-        warnings
-            .iter()
-            .chain(&errors)
-            .for_each(|diagnostic| note_line(&diagnostic.to_string()));
-        if errors.is_empty() {
-            return Ok(loaded);
-        }
-        let count = errors.len();
-        let noun = if count == 1 { "error" } else { "errors" };
-        Err(hinted(
-            format!("{count} {noun} in the compose file"),
-            "Nothing was changed.",
-        ))
+        Ok(ComposeFiles {
+            options,
+            files,
+            implicit_override,
+            printed: Vec::new(),
+        })
     }
 
     /// Returns the loader's options, without files and directories.
@@ -113,7 +102,7 @@ impl ComposeArgs {
             env_files: self.env_files.clone(),
             profiles: self.profiles.clone(),
             strict: self.strict,
-            traefik_labels: self.traefik_labels,
+            traefik_labels: self.traefik_labels == Some(true),
             skip_interpolation,
             ..Options::default()
         }
@@ -127,6 +116,43 @@ impl ComposeArgs {
             dir.filter(|dir| !dir.as_os_str().is_empty())
                 .unwrap_or(Path::new(".")),
         )
+    }
+}
+
+/// Compose files that have been read. They can be loaded again with other options.
+pub(crate) struct ComposeFiles {
+    pub(crate) options: Options,
+    files: LocalFiles,
+    implicit_override: Option<String>,
+    printed: Vec<shoal_compose::Diagnostic>,
+}
+
+impl ComposeFiles {
+    /// Loads the files and prints the new diagnostics.
+    pub(crate) fn load(&mut self) -> Result<Loaded> {
+        let mut loaded = shoal_compose::load(&self.options, &mut self.files);
+        loaded.implicit_override.clone_from(&self.implicit_override);
+        loaded.files_read.iter_mut().for_each(shorten);
+        loaded.stack.iter_mut().for_each(disable_create_for_files);
+        let (errors, warnings): (Vec<_>, Vec<_>) = loaded
+            .diagnostics
+            .iter()
+            .partition(|diagnostic| diagnostic.severity == Severity::Error);
+        warnings
+            .iter()
+            .chain(&errors)
+            .filter(|it| !self.printed.contains(it))
+            .for_each(|diagnostic| note_line(&diagnostic.to_string()));
+        self.printed.clone_from(&loaded.diagnostics);
+        if errors.is_empty() {
+            return Ok(loaded);
+        }
+        let count = errors.len();
+        let noun = if count == 1 { "error" } else { "errors" };
+        Err(hinted(
+            format!("{count} {noun} in the compose file"),
+            "Nothing was changed.",
+        ))
     }
 }
 

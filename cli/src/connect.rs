@@ -24,10 +24,10 @@ use shoal_api::{
         backups_client::BackupsClient, bootstrap_client::BootstrapClient, ca_client::CaClient,
         cluster_backups_client::ClusterBackupsClient, containers_client::ContainersClient,
         control_client::ControlClient, dashboard_client::DashboardClient, exec_client::ExecClient,
-        images_client::ImagesClient, local_client::LocalClient, logs_client::LogsClient,
-        payloads_client::PayloadsClient, problems_client::ProblemsClient, routing_client::RoutingClient,
-        usage_client::UsageClient, users_client::UsersClient, volumes_client::VolumesClient,
-        watch_client::WatchClient,
+        floating_addresses_client::FloatingAddressesClient, images_client::ImagesClient,
+        local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
+        problems_client::ProblemsClient, routing_client::RoutingClient, usage_client::UsageClient,
+        users_client::UsersClient, volumes_client::VolumesClient, watch_client::WatchClient,
     },
 };
 use slow_notice::SlowNotice;
@@ -339,6 +339,10 @@ impl Connection {
 
     pub(crate) fn problems(&self) -> ProblemsClient<ClientChannel> {
         ProblemsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn floating_addresses(&self) -> FloatingAddressesClient<ClientChannel> {
+        FloatingAddressesClient::new(self.channel.clone())
     }
 
     pub(crate) fn alerts(&self) -> AlertsClient<ClientChannel> {

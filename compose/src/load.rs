@@ -170,9 +170,7 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
         name,
     };
     if let Some(mut tree) = merge_files(options, &environment, trees, (&mut reader, &mut *files)) {
-        if options.traefik_labels {
-            traefik::translate(&mut reader, &mut tree);
-        }
+        traefik::translate(&mut reader, &mut tree, options.traefik_labels);
         if let Some(name) = selection.name.as_ref().filter(|_| !options.skip_interpolation) {
             set_name(&mut tree, name, options.name.is_none());
         }

@@ -24,6 +24,7 @@ mod draft;
 mod error_chain;
 pub mod events;
 pub mod explain;
+pub mod floating;
 pub mod hold;
 pub mod host_paths;
 mod job_runs;

@@ -15,6 +15,7 @@ pub mod container;
 pub mod container_id;
 pub mod data;
 pub mod devices;
+mod floating;
 pub mod id;
 pub mod key;
 pub mod meta;
@@ -26,6 +27,7 @@ pub mod project;
 pub mod resources;
 pub mod rights;
 mod route;
+mod route_options;
 pub mod sandbox;
 mod service;
 pub mod stack;
@@ -61,6 +63,7 @@ pub use container_id::{
 };
 pub use data::{DataRecord, MAX_DATA_WRITERS, MAX_RELEASED_DATA};
 pub use devices::{CdiDevices, GenericAmount, GenericResources, GpuChoice, GpuRequest};
+pub use floating::{FloatingAddress, FloatingSpec};
 pub use id::{
     ClusterId, DataId, IdGen, NetworkId, NodeId, OperationId, ParseIdError, PayloadId, RequestId, ServiceId,
     StackId, TaskId,
@@ -91,6 +94,7 @@ pub use route::{
     CANARY_SLOT_BASE, CanarySpec, CanaryStatus, HttpRoute, NetworkProbe, RouteProtocol, RouteTls,
     RoutingSettings, RoutingSpec,
 };
+pub use route_options::{ANY_HOST, PathMatch, RouteOptions, RoutingOptions};
 pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox};
 pub use service::{
     Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,

@@ -39,6 +39,7 @@ pub struct Problem {
 pub enum Subject {
     Cluster,
     Node(String),
+    Address(String),
     Volume(String),
     Service(String),
     Route(String),
@@ -73,6 +74,13 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
         problems.extend(view.services().flat_map(|it| of_service(view, it, seen.now)));
     }
     problems.extend(of_routes(view, &seen.proxies));
+    for (address, state) in crate::floating::all(view).filter(|(_, it)| !it.error.is_empty()) {
+        problems.push(Subject::Address(address.to_string()).has(
+            "address-failed",
+            &state.error,
+            "see `shoal address ls` and `shoal node ls`",
+        ));
+    }
     problems.extend(data::all(view));
     problems.extend(credentials::all(view, seen));
     let receivers = view.cluster().into_iter().flat_map(|it| &it.status.alerts);
@@ -150,6 +158,7 @@ pub fn retain_visible(problems: &mut Vec<Problem>, view: &StoreView, user: &str,
             rights.views_everything() && !["node-problem", "route-failing"].contains(&problem.kind)
         }
         Subject::Cluster => problem.kind == "on-hold",
+        Subject::Address(_) => rights.views_everything(),
         Subject::Alert(_) => false,
     });
 }
@@ -167,6 +176,7 @@ impl Subject {
         match self {
             Self::Cluster => ("cluster", ""),
             Self::Node(name) => ("node", name),
+            Self::Address(name) => ("address", name),
             Self::Volume(name) => ("volume", name),
             Self::Service(name) => ("service", name),
             Self::Route(name) => ("route", name),

@@ -17,6 +17,8 @@ mod cluster_backup;
 mod container;
 mod ended_backups;
 pub(crate) mod endpoint;
+mod floating;
+mod hook;
 mod implicit;
 mod manager;
 mod network;
@@ -58,6 +60,8 @@ pub(crate) use cluster::new_unlock_key;
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
 pub use cluster_backup::{BackupReport, on_hold};
 pub use container::{ContainerChange, ContainerUpdate};
+pub use floating::AddressChange;
+pub use hook::HookRun;
 pub use pause::UpdateTarget;
 pub use routing::RoutingChange;
 use service::ServiceUpdate;
@@ -397,6 +401,7 @@ pub fn plan(
     replicas::check(view, &changes)?;
     route_conflicts::check(view, &after, &changes)?;
     crate::upgrade::check_limits(view, &changes)?;
+    hook::check_references(view, &after)?;
     affinity_conflicts::check(view, &after, &changes)?;
     if changes.len() > MAX_CHANGES {
         return Err(Rejection::new(

@@ -37,6 +37,8 @@ pub fn as_new_cluster(original: &Cluster, ids: &mut IdGen) -> Cluster {
     cluster.status.acme_account = None;
     // A rehearsal's heartbeats would hide the death of the original.
     cluster.status.alerts.clear();
+    // It would take the original's visitors.
+    cluster.status.addresses.clear();
     let status = &mut cluster.status;
     status.root_certificate.clear();
     status.sealed_root_key.clear();

@@ -31,6 +31,8 @@ pub struct ProxyConfig {
     pub settings: RoutingSettings,
     /// The thumbprint of the ACME account, or empty.
     pub thumbprint: String,
+    /// The hosts with an open order, whose challenges the proxy answers. `None`, from an older manager, means all.
+    pub ordering: Option<Vec<String>>,
     /// Certificates and user lists, by [`certificate_key`] and [`secret_key`].
     pub credentials: BTreeMap<String, SecretText>,
     /// The dashboard's host, or empty. No route matches it, even on a node that does not serve the dashboard.
@@ -38,6 +40,14 @@ pub struct ProxyConfig {
     pub serves_dashboard: bool,
     /// Set for a manager that serves the dashboard but no routes.
     pub omits_routes: bool,
+}
+
+/// Where a task of another revision serves the routes that now lead to `port`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MovedPort {
+    pub port: u16,
+    pub old_port: u16,
+    pub old_protocol: RouteProtocol,
 }
 
 /// The configurations of all nodes. Only managers get the dashboard's key, and only [`serving_nodes`] get the
@@ -88,6 +98,10 @@ impl ProxyConfig {
         if let Some(cluster) = view.cluster() {
             config.settings = cluster.spec.routing.clone();
             config.dashboard_host.clone_from(&cluster.spec.dashboard_host);
+            let open = view
+                .certificates()
+                .filter(|it| it.order.is_some() && it.directory == config.settings.acme);
+            config.ordering = Some(open.map(|it| it.host.clone()).collect());
             let account = cluster.status.acme_account.as_ref();
             config.thumbprint = account.map(|it| it.thumbprint.clone()).unwrap_or_default();
         }
@@ -184,6 +198,20 @@ pub(crate) fn at_revision(service: &Service, number: u64) -> Vec<HttpRoute> {
     routes
 }
 
+/// Returns the ports at which the tasks of other revisions serve the routes that the last update has moved.
+pub(crate) fn moved_ports(service: &Service) -> Vec<MovedPort> {
+    let moved = service.update.iter().flat_map(|it| &it.moved_routes);
+    let ports = moved.filter_map(|old| {
+        let route = of_service(service).iter().find(|it| it.key() == old.key())?;
+        Some(MovedPort {
+            port: route.port,
+            old_port: old.port,
+            old_protocol: old.protocol,
+        })
+    });
+    BTreeSet::from_iter(ports).into_iter().collect()
+}
+
 /// Returns whether the route names an authentication service to which no route leads.
 pub fn lacks_auth_service(view: &StoreView, route: &HttpRoute) -> bool {
     let candidates = all(view).map(|(service, route)| (service.spec.name.as_str(), route, ()));
@@ -246,7 +274,7 @@ pub fn auth_target<'a, T>(
         let by_service = *service == url.host && route.port == url.port.unwrap_or(80);
         let by_host =
             route.host.eq_ignore_ascii_case(url.host) && route.covers(url.target) && !route.strip_path;
-        route.port != 0 && route.protocol == RouteProtocol::Http1 && (by_service || (by_host && url.is_https))
+        route.port != 0 && route.protocol != RouteProtocol::H2c && (by_service || (by_host && url.is_https))
     });
     matching
         .max_by_key(|(_, route, _)| route.path.len())

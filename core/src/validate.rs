@@ -13,6 +13,7 @@ mod hooks;
 mod names;
 mod network;
 mod payload;
+mod route_options;
 mod routing;
 mod sandbox;
 mod service;

@@ -15,6 +15,8 @@ pub mod crash;
 mod dashboard;
 mod dedicated;
 pub mod driver;
+mod floating;
+mod hooks;
 mod http_client;
 mod images;
 mod joining;

@@ -21,6 +21,7 @@ use crate::{
     bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
     dedicated::DedicatedThread,
     driver::{self, DriverConfig, DriverExit, DriverHandle},
+    floating::AddressKeeper,
     images::{CopyTargets, ImageFinder, ImageReplicator, retain_project_files},
     leader_tasks::supervise,
     membership::{Announcer, Discovery, MembershipReconciler},
@@ -460,6 +461,13 @@ impl Components {
         );
         tasks.spawn(sync_roster(self.handle.clone(), roster));
         tasks.spawn(supervise(&self.handle, AlertSender(self.handle.clone())));
+        tasks.spawn(supervise(
+            &self.handle,
+            AddressKeeper {
+                handle: self.handle.clone(),
+                nodes: self.nodes.clone(),
+            },
+        ));
         tasks.spawn(announcer.run());
         tasks.spawn(supervise(&self.handle, self.volumes.clone()));
         let replicator = ImageReplicator {

@@ -3,6 +3,7 @@
 //! A service converts the request, calls the handle and converts the result; it makes no decisions. Requests
 //! are authorized before they get here.
 
+pub(crate) mod addresses;
 pub(crate) mod alerts;
 pub(crate) mod automation;
 mod backups;
@@ -68,6 +69,10 @@ fn write_error_status(error: WriteError) -> Status {
 
 pub(crate) fn read_error_status(error: &ReadError) -> Status {
     status(Details::new(ErrorCode::Unavailable, error.to_string()).with_hint(HINT_RETRY))
+}
+
+fn invalid(message: String) -> Status {
+    status(Details::new(ErrorCode::Invalid, message))
 }
 
 /// Returns the cluster without the secrets that only managers may see: the root key, the unlock key, the

@@ -120,7 +120,7 @@ impl TestManager {
         })
         .await
         .unwrap();
-        Self::start(state, bootstrapped.credentials).await
+        Box::pin(Self::start(state, bootstrapped.credentials)).await
     }
 
     /// Joins a new manager in `<state>/raft` to the cluster of `other`. It is serving on return, but may not

@@ -119,7 +119,10 @@ impl Interfaces {
         let Some(all) = self.0.get(name) else {
             return Ok(None);
         };
-        let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = all.iter().partition(|ip| ip.is_ipv4());
+        let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = all
+            .iter()
+            .filter(|ip| !shoal_overlay_net::floating::is_floating(**ip))
+            .partition(|ip| ip.is_ipv4());
         let candidates = if v4.is_empty() { v6 } else { v4 };
         match candidates.as_slice() {
             [] => Err(AddressError::NoAddress(name.to_owned())),
@@ -135,10 +138,12 @@ impl Interfaces {
     }
 }
 
-/// Returns whether the node may switch to this address after losing its own. Loopback and link-local
+/// Returns whether the node may switch to this address after losing its own. Floating, loopback and link-local
 /// addresses are excluded: a host that waits for DHCP has a link-local address, and so does Shoal's router.
 pub(crate) fn is_routable(ip: IpAddr) -> bool {
-    !ip.is_loopback() && !matches!(ip, IpAddr::V4(v4) if v4.is_link_local())
+    !ip.is_loopback()
+        && !matches!(ip, IpAddr::V4(v4) if v4.is_link_local())
+        && !shoal_overlay_net::floating::is_floating(ip)
 }
 
 #[cfg(test)]

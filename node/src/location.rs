@@ -172,9 +172,9 @@ pub(crate) fn record_interfaces(membership: &mut Membership, listen: SocketAddr,
 fn source_for_managers(membership: &Membership) -> Option<IpAddr> {
     let suggested = Some(&membership.suggested_managers).filter(|all| !all.is_empty());
     let suggested = suggested.and_then(|all| address::detect(all));
-    suggested
-        .filter(|ip| is_routable(*ip))
-        .or_else(|| address::detect(&membership.managers))
+    suggested.filter(|ip| is_routable(*ip)).or_else(|| {
+        address::detect(&membership.managers).filter(|ip| !shoal_overlay_net::floating::is_floating(*ip))
+    })
 }
 
 pub(crate) fn hostname() -> String {

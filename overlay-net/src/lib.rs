@@ -11,6 +11,7 @@ mod conntrack;
 pub mod desired;
 mod engine;
 mod error_chain;
+pub mod floating;
 pub mod message;
 pub mod namespace;
 mod net;

@@ -231,6 +231,7 @@ async fn start(config: NetConfig, desired: Desired) -> Result<EngineThread, Open
 pub async fn purge(config: NetConfig) -> Result<(), OpenError> {
     let done = tokio::task::spawn_blocking(move || {
         process::end(&config.process_config()).map_err(OpenError::Process)?;
+        crate::floating::Leases::new(&config.run_dir).clear();
         engine::purge(&config.tag)?;
         namespace::unpin(&config.router()).map_err(OpenError::Router)
     });

@@ -110,7 +110,7 @@ pub struct Neighbour {
 }
 
 /// Parses an address attribute.
-fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
+pub(crate) fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => bytes.first_chunk::<4>().map(|b| Ipv4Addr::from(*b).into()),
         16 => bytes.first_chunk::<16>().map(|b| Ipv6Addr::from(*b).into()),

@@ -44,6 +44,7 @@ use self::redirect::Sockets;
 use self::wireguard::Devices;
 use crate::desired::{EndpointId, PortKey, Tag};
 use crate::error_chain::error_chain;
+use crate::floating::{Leases, Renewer};
 use crate::message::{DnsClient, Reply, Request, Update, VERSION};
 use crate::process::{DRAINING_NAME, NAME};
 
@@ -82,6 +83,7 @@ struct Server {
     adopted: BTreeMap<EndpointId, (DnsClient, Sockets)>,
     ports: Ports,
     relays: Relays,
+    floating: Renewer,
     /// Clients whose sockets were forcibly closed and could not be reopened yet.
     broken: BTreeMap<EndpointId, DnsClient>,
     /// The parts of an incomplete update.
@@ -114,6 +116,7 @@ pub async fn run(start: Start, router: Router) -> io::Result<()> {
         broken: BTreeMap::new(),
         ports: Ports::new(stop),
         relays: Relays::default(),
+        floating: Renewer::new(Leases::new(router.path.parent().unwrap_or(&router.path))),
         parts: Vec::new(),
         reported_taken: BTreeMap::new(),
         gone: BTreeMap::new(),
@@ -204,6 +207,7 @@ impl Server {
                     self.restore_redirects();
                     self.relays.retain(&self.endpoints);
                     self.devices.restore(&self.router.path);
+                    self.ports.floating = self.floating.tick();
                     if self.ports.retry() {
                         self.report_taken(control, false).await;
                     }

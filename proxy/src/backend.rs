@@ -4,9 +4,9 @@
 
 use crate::{
     body::RequestBody,
-    early_response::TaskStream,
     lock,
     server::{MAX_HEADER_BYTES, STREAM_WINDOW},
+    task_stream::TaskStream,
 };
 use http::{Request, Response};
 use hyper::{
@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::TcpStream,
+    io::{AsyncRead, AsyncWrite},
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -52,11 +52,13 @@ const GONE_GRACE: Duration = Duration::from_secs(5);
 
 pub(crate) struct Backend {
     pub(crate) address: SocketAddr,
-    protocol: RouteProtocol,
+    pub(crate) protocol: RouteProtocol,
     /// The value of the sticky cookie.
     pub(crate) cookie: String,
     pub(crate) is_canary: bool,
     pub(crate) draining: CancellationToken,
+    /// Cancelled when the task drains and the service has no other.
+    pub(crate) awaited: CancellationToken,
     /// Cancelled when the task has exited or its node is down.
     pub(crate) gone: CancellationToken,
     state: Mutex<State>,
@@ -85,13 +87,14 @@ pub(crate) struct Lease {
 
 impl Backend {
     pub(crate) fn new(address: SocketAddr, protocol: RouteProtocol, cookie: String, is_canary: bool) -> Self {
-        let (draining, gone, state) = Default::default();
+        let (draining, awaited, gone, state) = Default::default();
         Self {
             address,
             protocol,
             cookie,
             is_canary,
             draining,
+            awaited,
             gone,
             state,
         }
@@ -120,11 +123,14 @@ impl Backend {
             let is_usable = |(sender, since): &(Sender, Instant)| {
                 (is_repeatable || now - *since < SAFE_IDLE) && sender.is_ready()
             };
-            state
-                .idle
-                .iter()
-                .rposition(is_usable)
-                .map(|index| state.idle.remove(index).0)
+            let usable = state.idle.iter().rposition(is_usable);
+            // The new connection replaces an idle one, which may hold the only free worker of a simple server.
+            if usable.is_none()
+                && let Some(stale) = state.idle.iter().position(|(sender, _)| sender.is_ready())
+            {
+                state.idle.remove(stale);
+            }
+            usable.map(|index| state.idle.remove(index).0)
         };
         let mut lease = Lease {
             backend: self,
@@ -165,30 +171,52 @@ impl Backend {
     }
 
     async fn connect(&self) -> io::Result<Sender> {
-        let stream = TcpStream::connect(self.address).await?;
-        stream.set_nodelay(true)?;
-        let (stream, executor) = (TokioIo::new(TaskStream(stream)), UntilGone(self.gone.clone()));
+        let (stream, executor) = (
+            TaskStream::connect(self.address).await?,
+            UntilGone(self.gone.clone()),
+        );
         Ok(match self.protocol {
-            RouteProtocol::Http1 => {
-                let mut builder = http1::Builder::new();
-                builder
-                    .title_case_headers(true)
-                    .max_buf_size(MAX_HEADER_BYTES as usize);
-                let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
-                executor.execute(connection.with_upgrades());
-                Sender::Http1(sender)
+            RouteProtocol::Http1 => http1_handshake(stream, &executor).await?,
+            RouteProtocol::Https => {
+                http1_handshake(
+                    Box::new(Box::pin(crate::task_tls::connect(stream, self.address.ip())).await?),
+                    &executor,
+                )
+                .await?
             }
             RouteProtocol::H2c => {
                 let mut builder = http2::Builder::new(executor.clone());
                 builder
                     .max_header_list_size(MAX_HEADER_BYTES)
                     .initial_stream_window_size(STREAM_WINDOW);
-                let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
+                let (sender, connection) = builder
+                    .handshake(TokioIo::new(stream))
+                    .await
+                    .map_err(io::Error::other)?;
                 executor.execute(connection);
                 Sender::Http2(sender)
             }
         })
     }
+}
+
+async fn http1_handshake(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    executor: &UntilGone,
+) -> io::Result<Sender> {
+    let mut builder = http1::Builder::new();
+    builder
+        .title_case_headers(true)
+        .max_buf_size(MAX_HEADER_BYTES as usize)
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .ignore_invalid_headers_in_responses(true);
+    let (sender, connection) = builder
+        .handshake(TokioIo::new(stream))
+        .await
+        .map_err(io::Error::other)?;
+    executor.execute(connection.with_upgrades());
+    Ok(Sender::Http1(sender))
 }
 
 /// Runs the futures of a connection until its task is gone. A node without power would never close it.

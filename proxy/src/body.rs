@@ -6,6 +6,7 @@ use crate::{
     client::{Client, Deadline},
     early_response::ClientBody,
     exchange::Exchange,
+    table::Route,
 };
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
@@ -14,10 +15,14 @@ use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use std::{
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
+use tower::BoxError;
 
 /// A task's response body, or the proxy's own.
 pub(crate) type Content = Either<Incoming, Full<Bytes>>;
@@ -33,9 +38,26 @@ pub(crate) struct RequestBody(Option<Upload>);
 struct Upload {
     body: ClientBody,
     client: Arc<Client>,
+    progress: Arc<UploadProgress>,
+    /// The number of bytes that the route still allows.
+    remaining: u64,
+}
+
+pub(crate) struct UploadProgress {
     /// The deadline for the response's headers.
-    deadline: Arc<Deadline>,
+    pub(crate) deadline: Deadline,
     timeout: Duration,
+    pub(crate) is_too_large: AtomicBool,
+}
+
+/// Completes when a response of unknown length must make way for an update, with the error for the client if it needs one.
+pub(crate) type Cutoff = Pin<Box<dyn Future<Output = Option<&'static str>> + Send>>;
+
+impl UploadProgress {
+    /// Returns the time since the task last accepted a part of the body.
+    pub(crate) fn silence(&self) -> Duration {
+        self.timeout.saturating_sub(self.deadline.time_left())
+    }
 }
 
 pub(crate) struct ResponseBody {
@@ -67,36 +89,51 @@ impl Refusal {
 }
 
 impl RequestBody {
-    pub(crate) fn new(body: ClientBody, client: &Arc<Client>, timeout: Duration) -> Self {
+    pub(crate) fn new(body: ClientBody, client: &Arc<Client>, route: &Route) -> Self {
+        let timeout = route.timeout();
         Self((!body.is_end_stream()).then(|| Upload {
             body,
             client: Arc::clone(client),
-            deadline: Arc::new(Deadline::after(timeout)),
-            timeout,
+            progress: Arc::new(UploadProgress {
+                deadline: Deadline::after(timeout),
+                timeout,
+                is_too_large: false.into(),
+            }),
+            remaining: route.spec.options.max_body.map_or(u64::MAX, |it| it.0),
         }))
     }
 
-    /// Returns the deadline that the body postpones, unless it is empty.
-    pub(crate) fn deadline(&self) -> Option<Arc<Deadline>> {
-        self.0.as_ref().map(|upload| Arc::clone(&upload.deadline))
+    /// Returns the progress of the body, unless it is empty.
+    pub(crate) fn progress(&self) -> Option<Arc<UploadProgress>> {
+        self.0.as_ref().map(|upload| Arc::clone(&upload.progress))
     }
 }
 
 impl Body for RequestBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Some(upload) = &mut self.0 else {
             return Poll::Ready(None);
         };
         let frame = ready!(Pin::new(&mut upload.body).poll_frame(cx));
-        upload.deadline.extend(upload.timeout);
-        upload.client.deadline.extend(upload.timeout);
-        Poll::Ready(frame)
+        upload.progress.deadline.extend(upload.progress.timeout);
+        upload.client.deadline.extend(upload.progress.timeout);
+        let length = frame
+            .iter()
+            .flatten()
+            .find_map(Frame::data_ref)
+            .map_or(0, Bytes::len) as u64;
+        if length > upload.remaining {
+            upload.progress.is_too_large.store(true, Ordering::Relaxed);
+            return Poll::Ready(Some(Err(crate::limits::TOO_LARGE.1.into())));
+        }
+        upload.remaining -= length;
+        Poll::Ready(frame.map(|it| Ok(it?)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -118,13 +155,28 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let frame = ready!(Pin::new(&mut self.content).poll_frame(cx));
-        match (&mut self.exchange, &frame) {
-            (Some(exchange), Some(Ok(frame))) => exchange.add_bytes(frame.data_ref().map_or(0, Bytes::len)),
-            (Some(exchange), Some(Err(_))) => exchange.error = Some("the task broke off its response"),
-            _ => {}
+        let Self { content, exchange } = &mut *self;
+        let Some(exchange) = exchange else {
+            return Pin::new(content).poll_frame(cx);
+        };
+        if let Some(Poll::Ready(error)) = exchange.cutoff.as_mut().map(|it| it.as_mut().poll(cx)) {
+            (*content, exchange.cutoff, exchange.error) = (Either::Right(Full::default()), None, error);
+            return Poll::Ready(error.map(|it| Err(it.into())));
         }
-        Poll::Ready(frame)
+        let frame = Pin::new(content).poll_frame(cx);
+        match &frame {
+            Poll::Ready(Some(Ok(frame))) => exchange.add_bytes(frame.data_ref().map_or(0, Bytes::len)),
+            Poll::Ready(Some(Err(_))) => exchange.blame_task("the task broke off its response"),
+            Poll::Ready(None) | Poll::Pending => {}
+        }
+        match (&mut exchange.trial, &frame) {
+            (Some(trial), Poll::Ready(frame)) => {
+                trial.receive(frame.iter().flatten().find_map(Frame::trailers_ref));
+            }
+            (Some(trial), Poll::Pending) => trial.wait_for_task(),
+            (None, _) => {}
+        }
+        frame
     }
 
     fn is_end_stream(&self) -> bool {

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 /// The time for the TLS handshake and the first request's headers.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time for each later request's headers. It exceeds the 60 s for which load balancers keep idle connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -120,6 +120,10 @@ impl Deadline {
     pub(crate) fn extend(&self, delay: Duration) {
         let mut at = lock(&self.0);
         *at = (*at).max(Instant::now() + delay);
+    }
+
+    pub(crate) fn time_left(&self) -> Duration {
+        *lock(&self.0) - Instant::now()
     }
 
     pub(crate) async fn passed(&self) {

@@ -21,6 +21,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Proxy {
     table: Mutex<Arc<Table>>,
     pub(crate) access_log: AccessLog,
+    pub(crate) rates: crate::limits::Rates,
     pub(crate) dashboard_socket: PathBuf,
     /// Cancelled by the first configuration.
     pub(crate) configured: CancellationToken,
@@ -109,6 +110,7 @@ impl Proxy {
             *request_micros.entry(service.clone()).or_default() += pool.requests.total_micros();
         }
         Status {
+            is_serving: self.configured.is_cancelled(),
             waiting,
             request_micros,
             responses: metrics::responses(&table),

@@ -1,23 +1,17 @@
 //! Delivers a response that arrives before the request's body has ended, such as 413 or a denial.
 //!
-//! Two things would lose it: a failed write to a task that has answered and closed, and a reset that reaches the
-//! client while it is still sending.
+//! A reset that reached the client while it is still sending would lose that response.
 
 use http::{HeaderMap, header};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Incoming};
 use std::{
-    io::{self, IoSlice},
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
-    time::timeout,
-};
+use tokio::time::timeout;
 
 /// The limits for discarding the rest of a body, in total and for silence. They are nginx's defaults.
 const MAX_LINGER: Duration = Duration::from_secs(30);
@@ -30,9 +24,6 @@ pub(crate) struct ClientBody {
     /// Set while the client waits for `100 Continue`, which the first read sends.
     is_withheld: bool,
 }
-
-/// A connection to a task that ignores failed writes. The next read returns the response, or the end of the stream.
-pub(crate) struct TaskStream(pub(crate) TcpStream);
 
 impl ClientBody {
     pub(crate) fn new(body: Incoming, headers: &HeaderMap) -> Self {
@@ -81,53 +72,5 @@ impl Drop for ClientBody {
                 while let Ok(Some(Ok(_discarded))) = timeout(MAX_LINGER_SILENCE, body.frame()).await {}
             }));
         }
-    }
-}
-
-impl AsyncRead for TaskStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for TaskStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0)
-            .poll_write_vectored(cx, slices)
-            .map(|result| match result {
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset
-                    ) =>
-                {
-                    Ok(slices.iter().map(|slice| slice.len()).sum())
-                }
-                result => result,
-            })
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

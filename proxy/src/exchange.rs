@@ -3,9 +3,11 @@
 use crate::{
     access_log::Entry,
     backend::Lease,
+    body::Cutoff,
     client::Client,
     in_flight::Admission,
     table::{DEFAULT_TIMEOUT, Route},
+    trial::Trial,
 };
 use std::{
     sync::Arc,
@@ -17,8 +19,11 @@ const CLIENT_LEFT: u16 = 499;
 
 pub(crate) struct Exchange {
     pub(crate) client: Arc<Client>,
-    route: Option<Arc<Route>>,
+    pub(crate) route: Option<Arc<Route>>,
     pub(crate) lease: Option<Lease>,
+    /// Set if the task is a canary.
+    pub(crate) trial: Option<Box<Trial>>,
+    pub(crate) cutoff: Option<Cutoff>,
     /// The request's place among those of its pool.
     pub(crate) admission: Option<Admission>,
     /// Set if the access log is on.
@@ -35,6 +40,8 @@ impl Exchange {
             client,
             route: None,
             lease: None,
+            trial: None,
+            cutoff: None,
             admission: None,
             entry: None,
             error: None,
@@ -62,6 +69,13 @@ impl Exchange {
         self.client.deadline.extend(self.timeout());
         if let Some(entry) = &mut self.entry {
             entry.bytes += count;
+        }
+    }
+
+    pub(crate) fn blame_task(&mut self, error: &'static str) {
+        self.error = Some(error);
+        if let Some(trial) = &mut self.trial {
+            trial.has_failed = true;
         }
     }
 

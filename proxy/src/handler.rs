@@ -4,17 +4,20 @@ use crate::{
     access_log::Entry,
     body::{Content, Refusal, RequestBody, ResponseBody, text_response},
     client::Client,
+    compression::{self, Encoded},
     dashboard,
     early_response::ClientBody,
     exchange::Exchange,
     headers::{self, Authority, Origin},
-    path,
+    limits, path,
     table::{Route, Table},
     upstream,
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header, request::Parts};
+use http_body::Body as _;
+use http_body_util::Either;
 use hyper::{body::Incoming, upgrade::OnUpgrade};
-use shoal_core::{model::HttpRoute, syntax::route::HttpUrl};
+use shoal_core::{model::HttpRoute, routes::ProxyConfig, syntax::route::HttpUrl};
 use std::{borrow::Cow, convert::Infallible, ops::ControlFlow, sync::Arc};
 
 const BAD_URL: Refusal = Refusal(StatusCode::BAD_REQUEST, "the URL is invalid");
@@ -35,7 +38,7 @@ struct Target {
 pub(crate) async fn handle(
     client: Arc<Client>,
     request: Request<Incoming>,
-) -> Result<Response<ResponseBody>, Infallible> {
+) -> Result<Response<Encoded>, Infallible> {
     let (mut head, body) = request.into_parts();
     let body = ClientBody::new(body, &head.headers);
     let (is_http1, upgraded) = (
@@ -44,13 +47,24 @@ pub(crate) async fn handle(
     );
     let mut exchange = Exchange::begin(client);
     let matched = find_target(&exchange.client.proxy.table(), &mut exchange, &mut head);
+    let compresses =
+        exchange.route.as_ref().is_some_and(|it| it.spec.options.compress) && head.method != Method::HEAD;
+    let encodings = compresses.then(|| {
+        head.headers
+            .get(header::ACCEPT_ENCODING)
+            .cloned()
+            .unwrap_or(HeaderValue::from_static("identity"))
+    });
     let outcome = match matched {
         Ok(ControlFlow::Continue(target)) => serve(&mut exchange, &target, head, body).await,
         Ok(ControlFlow::Break(response)) => Ok(response),
         Err(refusal) => Err(refusal),
     };
-    exchange.error = outcome.as_ref().err().map(|refusal| refusal.1);
+    exchange.error = outcome.as_ref().err().map(|refusal| refusal.1).or(exchange.error);
     let mut response = outcome.unwrap_or_else(Refusal::into_response);
+    if let Some(route) = &exchange.route {
+        headers::edit(response.headers_mut(), &route.spec.options.response_headers);
+    }
     exchange.begin_response(response.status().as_u16());
     if let Some(upgraded) = upgraded.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
         tokio::spawn(upstream::tunnel(
@@ -58,9 +72,11 @@ pub(crate) async fn handle(
             upgraded,
             hyper::upgrade::on(&mut response),
         ));
-        return Ok(response.map(|content| ResponseBody {
-            content,
-            exchange: None,
+        return Ok(response.map(|content| {
+            Either::Left(ResponseBody {
+                content,
+                exchange: None,
+            })
         }));
     }
     if is_http1 && exchange.client.proxy.retiring.is_cancelled() {
@@ -68,10 +84,14 @@ pub(crate) async fn handle(
             .headers_mut()
             .insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    Ok(response.map(|content| ResponseBody {
+    let response = response.map(|content| ResponseBody {
         content,
         exchange: Some(exchange),
-    }))
+    });
+    Ok(match encodings {
+        Some(accepted) => Box::pin(compression::encode(response, accepted)).await,
+        None => response.map(Either::Left),
+    })
 }
 
 /// Finds the request's route and normalises its URL. Answers ACME challenges and redirects to HTTPS.
@@ -81,6 +101,13 @@ fn find_target(
     head: &mut Parts,
 ) -> Result<ControlFlow<Response<Content>, Target>, Refusal> {
     let settings = &table.config.settings;
+    // Load balancers send any Host or none, and would fill the log.
+    if !settings.options.health_path.is_empty() && head.uri.path() == settings.options.health_path {
+        return Ok(ControlFlow::Break(text_response(
+            StatusCode::OK,
+            "ok\n".to_owned(),
+        )));
+    }
     let origin = Origin::of(&head.headers, &exchange.client, settings);
     exchange.entry = settings.access_log.then(|| Entry::new(head, origin.address));
     let authority = Authority::of(head)?;
@@ -95,7 +122,7 @@ fn find_target(
     let site = table
         .site(&authority.host)
         .ok_or(Refusal(StatusCode::NOT_FOUND, "no route matches this host"))?;
-    if let Some(answer) = challenge_answer(site.first(), head.uri.path(), &table.config.thumbprint) {
+    if let Some(answer) = challenge_answer(site.first(), head.uri.path(), &table.config) {
         return Ok(ControlFlow::Break(text_response(StatusCode::OK, answer)));
     }
     let route = Arc::clone(path::select(site, head.uri.path())?);
@@ -120,6 +147,9 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
         origin,
     } = target;
     let (spec, upgrade) = (&route.spec, headers::upgrade(&head));
+    if let Some(refusal) = limits::check(exchange, spec, origin.address, body.size_hint().lower()) {
+        return Ok(refusal);
+    }
     headers::prepare(
         &mut head.headers,
         &exchange.client,
@@ -134,9 +164,9 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
         return Ok(denial);
     }
     if spec.strip_path && !spec.path.is_empty() {
-        head.uri = with_path(&head.uri, &head.uri.path()[spec.path.len()..])?;
-        head.headers.insert("x-forwarded-prefix", value(&spec.path)?);
+        strip_path(&mut head, &spec.path)?;
     }
+    headers::edit(&mut head.headers, &spec.options.request_headers);
     if let Some(protocol) = upgrade {
         headers::set_upgrade(&mut head.headers, protocol);
     }
@@ -153,7 +183,7 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
         .sticky
         .then(|| headers::cookie(&head.headers, &pool.cookie_name))
         .flatten();
-    let request = Request::from_parts(head, RequestBody::new(body, &exchange.client, route.timeout()));
+    let request = Request::from_parts(head, RequestBody::new(body, &exchange.client, route));
     let mut response = upstream::send(exchange, pool, cookie.as_deref(), request).await?;
     let chosen = exchange.lease.as_ref().map(|lease| &lease.backend.cookie);
     if let Some(chosen) = chosen.filter(|_| spec.sticky && chosen != cookie.as_ref()) {
@@ -168,6 +198,18 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
+}
+
+fn strip_path(head: &mut Parts, prefix: &str) -> Result<(), Refusal> {
+    let prefix = prefix.trim_end_matches('/');
+    let rest = &head.uri.path()[prefix.len()..];
+    // With a slash added, `/apiadmin` would reach `/admin` without passing the route for `/api/admin`.
+    if !rest.is_empty() && !rest.starts_with('/') {
+        return Err(Refusal(StatusCode::NOT_FOUND, "no route matches this path"));
+    }
+    head.uri = with_path(&head.uri, rest)?;
+    head.headers.insert("x-forwarded-prefix", value(prefix)?);
+    Ok(())
 }
 
 /// Applies the route's authentication. Returns the response of a service that denies the request.
@@ -217,14 +259,19 @@ async fn authenticate(
     Ok(None)
 }
 
-/// Returns the answer to an HTTP-01 challenge. It is valid only for orders of the cluster's own account.
-fn challenge_answer(route: &HttpRoute, path: &str, thumbprint: &str) -> Option<String> {
+/// Returns the answer to an HTTP-01 challenge while the cluster has an order open. At other times a task may have one.
+fn challenge_answer(route: &HttpRoute, path: &str, config: &ProxyConfig) -> Option<String> {
     let token = path.strip_prefix("/.well-known/acme-challenge/")?;
     let is_token = !token.is_empty()
         && token
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    (is_token && route.uses_acme() && !thumbprint.is_empty()).then(|| format!("{token}.{thumbprint}"))
+    let (thumbprint, has_order) = (
+        &config.thumbprint,
+        config.ordering.as_ref().is_none_or(|it| it.contains(&route.host)),
+    );
+    (is_token && has_order && route.uses_acme() && !thumbprint.is_empty())
+        .then(|| format!("{token}.{thumbprint}"))
 }
 
 fn redirect(head: &Parts, base: &str) -> Outcome {

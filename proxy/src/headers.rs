@@ -3,7 +3,12 @@
 use crate::{body::Refusal, client::Client};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header, request::Parts};
 use shoal_core::{model::RoutingSettings, syntax::route::is_host_name};
-use std::net::IpAddr;
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
+
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -70,9 +75,7 @@ impl Origin {
                 it.eq_ignore_ascii_case("https") || it == "wss"
             });
             // Each proxy appends its client. Everything before the last untrusted address may be forged.
-            let mut hops = items(headers, FORWARDED_FOR)
-                .rev()
-                .map_while(|hop| hop.parse().ok());
+            let mut hops = items(headers, FORWARDED_FOR).rev().map_while(parse_hop);
             while let Some(hop) = hops.next().filter(|_| trusts(origin.address)) {
                 origin.address = hop;
             }
@@ -179,6 +182,59 @@ pub(crate) fn prepare(
         .or_insert_with(|| authority.port.map_or_else(default_port, Into::into));
 }
 
+/// Applies a route's headers. An empty value removes one.
+pub(crate) fn edit(headers: &mut HeaderMap, changes: &BTreeMap<String, String>) {
+    for (name, value) in changes {
+        headers.remove(name);
+        if let (Ok(name), Ok(value), false) = (HeaderName::try_from(name), value.parse(), value.is_empty()) {
+            headers.insert(name, value);
+        }
+    }
+}
+
+/// Leaves one `Content-Length` at most, as HTTP/2 demands. The parser has refused lengths that differ.
+pub(crate) fn repair_length(headers: &mut HeaderMap, has_no_content: bool) {
+    let repeated = items(headers, header::CONTENT_LENGTH)
+        .nth(1)
+        .and_then(|it| it.parse().ok());
+    if has_no_content {
+        headers.remove(header::CONTENT_LENGTH);
+    } else if let Some(length) = repeated {
+        headers.insert(header::CONTENT_LENGTH, length);
+    }
+}
+
+/// Returns the `Content-Type` without its parameters.
+pub(crate) fn media_type(headers: &HeaderMap) -> &str {
+    items(headers, header::CONTENT_TYPE)
+        .next()
+        .and_then(|it| it.split(';').next())
+        .unwrap_or_default()
+        .trim()
+}
+
+/// Returns whether a response of this type may rightly be silent for long.
+pub(crate) fn is_stream(headers: &HeaderMap) -> bool {
+    let kind = media_type(headers).to_ascii_lowercase();
+    [
+        EVENT_STREAM,
+        "application/grpc",
+        "application/x-ndjson",
+        "multipart/x-mixed-replace",
+    ]
+    .iter()
+    .any(|it| kind.starts_with(it))
+}
+
+/// Parses an item of `X-Forwarded-For`. Some load balancers add the client's port.
+fn parse_hop(hop: &str) -> Option<IpAddr> {
+    let address = hop
+        .parse()
+        .map(|it: SocketAddr| it.ip())
+        .or_else(|_| hop.trim_matches(['[', ']']).parse());
+    Some(address.ok()?.to_canonical())
+}
+
 /// Returns a cookie's value from prepared headers.
 pub(crate) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
     let cookies = String::from_utf8_lossy(headers.get(header::COOKIE)?.as_bytes());
@@ -225,7 +281,7 @@ fn items(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterator<Item
         .map(str::trim)
 }
 
-fn has_item(headers: &HeaderMap, name: HeaderName, item: &str) -> bool {
+pub(crate) fn has_item(headers: &HeaderMap, name: HeaderName, item: &str) -> bool {
     items(headers, name).any(|it| it.eq_ignore_ascii_case(item))
 }
 

@@ -8,6 +8,7 @@ mod backend;
 mod basic_auth;
 mod body;
 mod client;
+mod compression;
 mod control;
 mod dashboard;
 mod early_response;
@@ -15,12 +16,17 @@ mod exchange;
 mod handler;
 mod headers;
 mod in_flight;
+mod limits;
 mod metrics;
 mod path;
 mod pool;
+mod proxy_protocol;
 mod server;
 mod table;
+mod task_stream;
+mod task_tls;
 mod tls;
+mod trial;
 mod upstream;
 
 use rustix::{

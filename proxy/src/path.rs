@@ -6,6 +6,7 @@ use crate::{
 };
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
+use shoal_core::model::{HttpRoute, PathMatch};
 use std::{borrow::Cow, sync::Arc};
 
 /// Resolves the segments `.` and `..`, even if they are percent-encoded. Everything else keeps its spelling.
@@ -29,7 +30,7 @@ pub(crate) fn resolve_dots(path: &str) -> Cow<'_, str> {
 /// Returns the route for a path without dot segments.
 ///
 /// Some servers decode `%2F`, split at backslashes, drop `;parameters` and empty segments, or ignore case. The
-/// request is refused if it would leave its route, or enter one with authentication, when read in that way.
+/// request is refused if it would leave its route, or enter a restricted one, when read in that way.
 pub(crate) fn select<'a>(site: &'a Site, path: &str) -> Result<&'a Arc<Route>, Refusal> {
     let route = site
         .route(path)
@@ -39,14 +40,26 @@ pub(crate) fn select<'a>(site: &'a Site, path: &str) -> Result<&'a Arc<Route>, R
         let segments = decoded
             .split(['/', '\\'])
             .filter_map(|segment| segment.split(';').next());
-        let segments: Vec<_> = segments.filter(|segment| !matches!(*segment, "" | ".")).collect();
-        let lenient = site.route_ignoring_case(&segments);
-        if segments.contains(&"..") || lenient.is_some_and(|it| it.spec.has_auth() && !Arc::ptr_eq(it, route))
-        {
+        let is_empty = |segment: &&str| matches!(*segment, "" | ".");
+        let slash = segments.clone().next_back().filter(is_empty).map(|_| "");
+        let segments: Vec<_> = segments.filter(|it| !is_empty(it)).chain(slash).collect();
+        let lenient = format!("/{}", segments.join("/"));
+        if segments.contains(&"..") || site.routes_before(route).any(|it| claims(it, &lenient)) {
             return Err(Refusal(StatusCode::BAD_REQUEST, "the path is ambiguous"));
         }
     }
     Ok(route)
+}
+
+/// Returns whether no other route may serve a request that a lenient server reads as `path`.
+fn claims(route: &HttpRoute, path: &str) -> bool {
+    match path.split_at_checked(route.path.len()) {
+        Some((start, rest)) if route.is_restricted() && start.eq_ignore_ascii_case(&route.path) => {
+            route.covers(&[&route.path, rest].concat())
+        }
+        // Traefik, whose rules become such routes, matches the decoded path.
+        _ => route.options.matching != PathMatch::Segments && route.covers(path),
+    }
 }
 
 /// Returns 1 for `.`, 2 for `..`, and otherwise 0.

@@ -5,15 +5,16 @@ use crate::{
     body::Refusal,
     in_flight::{Admission, InFlight},
     lock,
+    trial::Score,
 };
 use http::StatusCode;
 use rand::seq::IndexedRandom as _;
 use ring::hmac;
-use shoal_core::model::{HttpRoute, RouteProtocol, ServiceId, Slot};
-use shoal_http_protocol::{CanaryCount, RoutedService};
+use shoal_core::model::{HttpRoute, RouteProtocol, ServiceId, Slot, Timestamp};
+use shoal_http_protocol::{CanaryCount, RoutedService, RoutedTask};
 use std::{
     collections::HashMap,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
@@ -36,7 +37,7 @@ const OVERLOADED: Refusal = Refusal(
 
 pub(crate) struct Pool {
     port: u16,
-    pub(crate) protocol: RouteProtocol,
+    protocol: RouteProtocol,
     pub(crate) cookie_name: String,
     members: Mutex<Members>,
     changed: Notify,
@@ -61,7 +62,8 @@ struct Members {
     has_draining: bool,
     /// Whether a request has had to wait for these members. Only the first one notifies the daemon.
     has_starved: bool,
-    canary_count: Option<CanaryCount>,
+    /// The canaries' requests, and the start of their update.
+    score: Option<(Timestamp, Arc<Score>)>,
 }
 
 impl Pool {
@@ -87,26 +89,25 @@ impl Pool {
         let old = std::mem::take(&mut *members);
         let weight = service.canary.and_then(|canary| canary.weight);
         (members.service, members.weight) = (Some(Arc::clone(service)), weight.unwrap_or(0));
-        members.canary_count = service.canary.map(|canary| {
-            let new = CanaryCount {
-                service: service.id.clone(),
-                since: canary.since,
-                requests: 0,
-                errors: 0,
-            };
-            old.canary_count
-                .filter(|count| count.since == canary.since)
-                .unwrap_or(new)
+        members.score = service.canary.map(|canary| {
+            old.score
+                .filter(|(since, _)| *since == canary.since)
+                .unwrap_or((canary.since, Arc::default()))
         });
+        let is_empty = service.tasks.iter().all(|task| task.draining);
         members.has_draining = service.tasks.iter().any(|task| task.draining);
         for task in &service.tasks {
-            let known = old
-                .by_address
-                .get(&task.address)
-                .filter(|it| task.draining || !it.draining.is_cancelled());
+            let known = old.by_address.get(&task.address).filter(|it| {
+                task.draining
+                    || (!it.draining.is_cancelled()
+                        && (it.address, it.protocol) == task.target(self.port, self.protocol))
+            });
             let backend = known
                 .cloned()
-                .unwrap_or_else(|| self.new_backend(&service.id, task.address, &task.slot));
+                .unwrap_or_else(|| self.new_backend(&service.id, task));
+            if is_empty {
+                backend.awaited.cancel();
+            }
             members.by_address.insert(task.address, Arc::clone(&backend));
             match weight.filter(|_| backend.is_canary) {
                 _ if task.draining => backend.drain(),
@@ -136,7 +137,7 @@ impl Pool {
 
     /// Passes the held requests to `successor` or refuses them, and lets the others finish.
     pub(crate) fn close(&self, successor: Option<Arc<Self>>) {
-        if let Some(successor) = successor.filter(|it| it.protocol == self.protocol) {
+        if let Some(successor) = successor {
             self.successor.get_or_init(|| successor);
         }
         self.held.close();
@@ -206,22 +207,23 @@ impl Pool {
         MAX_HELD - self.held.available_permits()
     }
 
-    /// Counts the outcome of a request if a canary has handled it.
-    pub(crate) fn record(&self, backend: &Backend, is_error: bool) {
-        if backend.is_canary
-            && !backend.draining.is_cancelled()
-            && let Some(count) = &mut lock(&self.members).canary_count
-        {
-            count.requests += 1;
-            count.errors += u64::from(is_error);
-        }
+    /// Returns the score that a backend's requests count towards, if it is a canary.
+    pub(crate) fn score(&self, backend: &Backend) -> Option<Arc<Score>> {
+        backend
+            .is_canary
+            .then(|| Some(Arc::clone(&lock(&self.members).score.as_ref()?.1)))?
     }
 
     pub(crate) fn canary_count(&self) -> Option<CanaryCount> {
-        lock(&self.members)
-            .canary_count
-            .clone()
-            .filter(|count| count.requests > 0)
+        let members = lock(&self.members);
+        let ((since, score), service) = members.score.as_ref().zip(members.service.as_ref())?;
+        let (requests, errors) = score.totals();
+        (requests > 0).then(|| CanaryCount {
+            service: service.id.clone(),
+            since: *since,
+            requests,
+            errors,
+        })
     }
 
     /// Takes a place among the requests that wait for a task.
@@ -233,17 +235,13 @@ impl Pool {
         Ok(place)
     }
 
-    fn new_backend(&self, service: &ServiceId, address: IpAddr, slot: &Slot) -> Arc<Backend> {
+    fn new_backend(&self, service: &ServiceId, task: &RoutedTask) -> Arc<Backend> {
+        let ((address, protocol), slot) = (task.target(self.port, self.protocol), &task.slot);
         let cookie = match slot {
             Slot::Replica(number) => keyed_hash(service, &number.to_string()),
             Slot::Node(node) => keyed_hash(service, node.as_str()),
         };
-        Arc::new(Backend::new(
-            SocketAddr::new(address, self.port),
-            self.protocol,
-            cookie,
-            slot.is_canary(),
-        ))
+        Arc::new(Backend::new(address, protocol, cookie, slot.is_canary()))
     }
 }
 

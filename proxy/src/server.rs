@@ -1,6 +1,10 @@
 //! Accepts connections, and serves HTTP/1 and HTTP/2 on them.
 
-use crate::{client::Client, control::Proxy, handler, tls};
+use crate::{
+    client::{Client, FIRST_REQUEST_TIMEOUT},
+    control::Proxy,
+    handler, proxy_protocol, tls,
+};
 use hyper::{
     server::conn::{http1, http2},
     service::service_fn,
@@ -82,9 +86,30 @@ async fn accept(
 ) {
     while let Ok(permit) = Arc::clone(permits).acquire_owned().await {
         match listener.accept().await {
-            Ok((stream, peer)) => {
-                let client = Client::new(Arc::clone(proxy), peer.ip(), acceptor.is_some(), permit);
-                tokio::spawn(negotiate(Arc::new(client), stream, acceptor.clone()));
+            Ok((mut stream, peer)) => {
+                let (proxy, acceptor) = (Arc::clone(proxy), acceptor.clone());
+                tokio::spawn(async move {
+                    let mut address = peer.ip().to_canonical();
+                    if proxy
+                        .table()
+                        .config
+                        .settings
+                        .options
+                        .proxy_protocol
+                        .iter()
+                        .any(|it| it.contains(&address))
+                    {
+                        address = timeout(FIRST_REQUEST_TIMEOUT, proxy_protocol::read(&mut stream, address))
+                            .await
+                            .ok()??;
+                    }
+                    negotiate(
+                        Arc::new(Client::new(proxy, address, acceptor.is_some(), permit)),
+                        stream,
+                        acceptor,
+                    )
+                    .await
+                });
             }
             Err(_exhausted) => sleep(ACCEPT_PAUSE).await,
         }
@@ -95,7 +120,9 @@ async fn accept(
 async fn negotiate(client: Arc<Client>, stream: TcpStream, acceptor: Option<TlsAcceptor>) -> Option<()> {
     if let Some(acceptor) = acceptor {
         let stream = client
-            .unless_silent(Box::pin(acceptor.accept(stream)))
+            .unless_silent(Box::pin(
+                tls::LOCAL_ADDRESS.scope(stream.local_addr().ok()?.ip(), acceptor.accept(stream)),
+            ))
             .await?
             .ok()?;
         return match stream.get_ref().1.alpn_protocol() {

@@ -6,7 +6,7 @@
 use crate::{basic_auth::Users, metrics::RouteMetrics, pool::Pool, tls::Certificate};
 use http::HeaderName;
 use shoal_core::{
-    model::{HttpRoute, RouteProtocol, ServiceId},
+    model::{ANY_HOST, HttpRoute, RouteProtocol, ServiceId},
     routes::{ProxyConfig, auth_target, certificate_key, dashboard_route, secret_key},
     syntax::route::HttpUrl,
 };
@@ -14,6 +14,7 @@ use shoal_http_protocol::RoutedService;
 use std::{
     cmp::Reverse,
     collections::{BTreeSet, HashMap},
+    net::IpAddr,
     sync::Arc,
     time::Duration,
 };
@@ -66,10 +67,7 @@ impl Table {
             sites: HashMap::new(),
             starved: Arc::clone(&old.starved),
         };
-        let old_routes: HashMap<_, _> = old
-            .routes()
-            .map(|it| ((&it.spec.host, &it.spec.path), it))
-            .collect();
+        let old_routes: HashMap<_, _> = old.routes().map(|it| (it.spec.key(), it)).collect();
         let mut auth_pools = HashMap::new();
         let served = if table.config.omits_routes {
             &[]
@@ -84,7 +82,7 @@ impl Table {
                 .collect();
             let reserved: Arc<[_]> = reserved.iter().filter_map(|name| name.parse().ok()).collect();
             for spec in &service.routes {
-                let before = old_routes.get(&(&spec.host, &spec.path));
+                let before = old_routes.get(&spec.key());
                 let route = Route {
                     spec: spec.clone(),
                     service: service.name.clone(),
@@ -111,7 +109,7 @@ impl Table {
             }
         }
         for site in table.sites.values_mut() {
-            site.routes.sort_by_key(|route| Reverse(route.spec.path.len()));
+            site.routes.sort_by_key(|route| Reverse(route.spec.specificity()));
         }
         if !table.config.dashboard_host.is_empty() {
             table.sites.insert(
@@ -122,11 +120,27 @@ impl Table {
         table
     }
 
-    /// Finds a lower-case host name, or else the wildcard for its first label.
+    /// Finds a lower-case host name, or else the wildcard for its first label, or else the default.
     pub(crate) fn site(&self, host: &str) -> Option<&Site> {
         self.sites
             .get(host)
             .or_else(|| self.sites.get(&format!("*.{}", host.split_once('.')?.1)))
+            .or_else(|| self.sites.get(ANY_HOST))
+    }
+
+    /// Returns the site for a TLS client that names no host, as none does for an address. Behind NAT, `local` is another address.
+    pub(crate) fn unnamed_site(&self, local: Option<IpAddr>) -> Option<&Site> {
+        let any_address = || {
+            self.sites
+                .iter()
+                .filter(|(host, _)| host.parse::<IpAddr>().is_ok())
+                .min_by_key(|it| it.0)
+                .map(|it| it.1)
+        };
+        local
+            .and_then(|it| self.sites.get(&it.to_canonical().to_string()))
+            .or_else(any_address)
+            .or_else(|| self.sites.get(ANY_HOST))
     }
 
     pub(crate) fn routes(&self) -> impl Iterator<Item = &Arc<Route>> {
@@ -139,7 +153,7 @@ impl Table {
         let served = old.routes().filter(|route| is_same(route.pool.as_ref(), pool));
         let mut successors = served.map(|old| {
             let mut routes = self.sites.get(&old.spec.host)?.routes.iter();
-            let route = routes.find(|it| it.spec.path == old.spec.path && it.service == old.service)?;
+            let route = routes.find(|it| it.spec.key() == old.spec.key() && it.service == old.service)?;
             route.pool.as_ref()
         });
         let first = successors.next()??;
@@ -184,12 +198,12 @@ impl Site {
         self.routes.iter().find(|route| route.spec.covers(path))
     }
 
-    /// Returns the route whose path is a prefix of these segments, ignoring case.
-    pub(crate) fn route_ignoring_case(&self, segments: &[&str]) -> Option<&Arc<Route>> {
-        self.routes.iter().find(|route| {
-            let mut prefix = route.spec.path.split('/').skip(1).enumerate();
-            prefix.all(|(index, own)| segments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(own)))
-        })
+    /// Returns the routes that take precedence over `route`.
+    pub(crate) fn routes_before(&self, route: &Arc<Route>) -> impl Iterator<Item = &HttpRoute> {
+        self.routes
+            .iter()
+            .take_while(move |it| !Arc::ptr_eq(it, route))
+            .map(|it| &it.spec)
     }
 }
 

@@ -16,6 +16,11 @@ use std::{
 };
 use tokio_rustls::TlsAcceptor;
 
+tokio::task_local! {
+    /// The address to which the client in the handshake has connected.
+    pub(crate) static LOCAL_ADDRESS: std::net::IpAddr;
+}
+
 /// A host's certificate. If it has none, a self-signed one is made for its first client.
 #[derive(Default)]
 pub(crate) struct Certificate(OnceLock<Option<Arc<CertifiedKey>>>);
@@ -61,10 +66,11 @@ impl Certificate {
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let table = self.proxy.table();
-        match hello
-            .server_name()
-            .and_then(|name| table.site(name.trim_end_matches('.')))
-        {
+        let site = match hello.server_name() {
+            Some(name) => table.site(name.trim_end_matches('.')),
+            None => table.unnamed_site(LOCAL_ADDRESS.try_with(|it| *it).ok()),
+        };
+        match site {
             Some(site) => site.certificate.key(&site.first().host),
             None => self.fallback.key("unknown-host.invalid"),
         }

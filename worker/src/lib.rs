@@ -15,6 +15,7 @@ pub mod disk;
 mod disk_health;
 pub mod docker_socket;
 pub mod events;
+mod floating;
 pub mod health;
 mod hooks;
 mod host_paths;

@@ -31,7 +31,7 @@ mod volumes;
 
 pub(crate) use data::DataJobs;
 pub(crate) use images::read_blob;
-pub use view::WorkerView;
+pub use view::{NodeFacts, WorkerView};
 pub(crate) use volumes::is_anonymous;
 
 use crate::board::Board;
@@ -43,25 +43,10 @@ use shoal_agent_runtime::Runtime;
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, local_server::Local};
 use shoal_core::error_chain;
-use shoal_core::model::Role;
-use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-
-/// Information about the node, for `info`.
-#[derive(Clone, Debug)]
-pub struct NodeFacts {
-    pub node_id: String,
-    pub cluster_id: String,
-    /// The node's role, which can change while the worker runs.
-    pub role: watch::Receiver<Role>,
-    pub version: String,
-    pub state_dir: PathBuf,
-    pub run_dir: PathBuf,
-    pub data_program: shoal_data_protocol::DataProgram,
-}
 
 /// The implementation of the `Local` service. Cheap to clone.
 #[derive(Clone)]
@@ -586,6 +571,16 @@ impl Local for LocalService {
     ) -> RpcResult<v1::EventRecordResponse> {
         self.events.handle_record(request.into_inner()).await;
         Ok(Response::new(v1::EventRecordResponse {}))
+    }
+
+    async fn check_address(
+        &self,
+        request: Request<v1::CheckAddressRequest>,
+    ) -> RpcResult<v1::CheckAddressResponse> {
+        let worker = self.worker.borrow().clone();
+        Ok(Response::new(
+            crate::floating::check(worker, request.into_inner()).await,
+        ))
     }
 
     async fn daemon_log(&self, _: Request<v1::DaemonLogRequest>) -> RpcResult<v1::DaemonLogResponse> {

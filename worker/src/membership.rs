@@ -21,6 +21,7 @@ pub enum Membership {
         managers: Vec<KnownManager>,
         /// Whether the proxy runs for the dashboard, even if there are no routes.
         serves_dashboard: bool,
+        addresses: Vec<v1::NodeAddress>,
     },
     Removed {
         reason: String,
@@ -62,6 +63,7 @@ impl TryFrom<v1::Membership> for Membership {
             role,
             managers,
             serves_dashboard: message.serves_dashboard,
+            addresses: message.addresses,
         })
     }
 }
@@ -109,6 +111,7 @@ mod tests {
             role,
             managers: Vec::new(),
             serves_dashboard: false,
+            addresses: Vec::new(),
         };
         let mut known = Membership::Unknown;
         assert!(known.replace(member(5, Role::Manager)));

@@ -58,7 +58,7 @@ pub async fn kill_all(run_dir: &Path) {
     }
 }
 
-/// Supervises the proxy until the handle is dropped.
+/// Supervises the proxy and the floating addresses that lead to it, until the handle is dropped.
 pub(crate) fn spawn(
     config: &WorkerConfig,
     network: &Arc<NetworkHub>,
@@ -85,8 +85,10 @@ pub(crate) fn spawn(
         scrapes,
     );
     let linking = link.run(network.routed_services(), contact.clone(), membership.clone());
+    let leases = shoal_overlay_net::floating::Leases::new(&config.net.run_dir);
+    let addresses = crate::floating::follow(leases, membership.clone(), contact.clone());
     let task = tokio::spawn(async move {
-        tokio::join!(supervising, linking);
+        tokio::join!(supervising, linking, addresses);
     });
     (ProxyMetrics(metrics), AbortOnDropHandle::new(task))
 }

@@ -201,6 +201,7 @@ pub(crate) mod network {
             draining: bool,
         ) {
             let endpoint = TableEndpoint {
+                moved_ports: Vec::new(),
                 service: service(service_number),
                 slot,
                 node,

@@ -79,6 +79,7 @@ wire_struct!(ClusterStatus <=> v1::ClusterStatus {
     hold,
     acme_account,
     alerts,
+    addresses,
     incarnations,
 } flatten join_tokens: JoinTokens {
     worker <=> worker_join_secret,

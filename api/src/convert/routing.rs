@@ -5,12 +5,15 @@ use crate::v1;
 use shoal_core::{
     dispatcher::TableCanary,
     model::{
-        AcmeAccount, AcmeOrder, CanarySpec, CanaryStatus, HostCertificate, HttpRoute, IssuedCertificate,
-        NetworkProbe, RouteProtocol, RoutingSettings, RoutingSpec,
+        AcmeAccount, AcmeOrder, CanarySpec, CanaryStatus, FloatingAddress, FloatingSpec, HostCertificate,
+        HttpRoute, IssuedCertificate, NetworkProbe, PathMatch, RouteOptions, RouteProtocol, RoutingOptions,
+        RoutingSettings, RoutingSpec,
     },
+    routes::MovedPort,
 };
 
-same_variants!(RouteProtocol, v1::RouteProtocol, Http1, H2c);
+same_variants!(RouteProtocol, v1::RouteProtocol, Http1, H2c, Https);
+same_variants!(PathMatch, v1::PathMatch, Prefix, Segments, Exact);
 
 wire_struct!(RoutingSpec <=> v1::RoutingSpec {
     routes,
@@ -32,6 +35,7 @@ wire_struct!(HttpRoute <=> v1::HttpRoute {
     forward_auth,
     auth_headers,
     timeout <=> timeout_ns,
+    options with OmitDefault,
 });
 
 wire_struct!(RoutingSettings <=> v1::RoutingSettings {
@@ -43,6 +47,7 @@ wire_struct!(RoutingSettings <=> v1::RoutingSettings {
     acme,
     acme_root,
     acme_email,
+    options with OmitDefault,
 });
 
 wire_struct!(CanarySpec <=> v1::CanarySpec {
@@ -78,6 +83,7 @@ wire_struct!(HostCertificate <=> v1::HostCertificate {
     next_attempt,
     failures,
     error,
+    issued_by,
 });
 
 wire_struct!(IssuedCertificate <=> v1::IssuedCertificate {
@@ -97,4 +103,47 @@ wire_struct!(AcmeAccount <=> v1::AcmeAccount {
     url,
     key,
     thumbprint,
+});
+
+wire_struct!(RouteOptions <=> v1::RouteOptions {
+    matching with UnspecifiedIsDefault,
+    request_headers,
+    response_headers,
+    allow,
+    compress,
+    rate_interval <=> rate_interval_ns,
+    rate_burst,
+    max_body,
+});
+
+wire_struct!(RoutingOptions <=> v1::RoutingOptions {
+    proxy_protocol,
+    health_path,
+    eab_id,
+    eab_key,
+    dns_zones,
+    dns_server,
+    dns_key,
+    dns_hook,
+    dns_delay <=> dns_delay_ns,
+});
+
+wire_struct!(MovedPort <=> v1::MovedPort {
+    port,
+    old_port,
+    old_protocol,
+});
+
+wire_struct!(FloatingAddress <=> v1::FloatingAddress {
+    spec,
+    holder,
+    generation,
+    confirmed,
+    error,
+});
+
+wire_struct!(FloatingSpec <=> v1::FloatingSpec {
+    nodes,
+    interface,
+    hook,
 });

@@ -75,6 +75,7 @@ wire_struct!(TableServiceNetwork <=> v1::TableUse {
 });
 
 wire_struct!(TableEndpoint <=> v1::TableEndpoint {
+    moved_ports,
     service,
     slot,
     node,

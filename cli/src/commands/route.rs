@@ -1,4 +1,4 @@
-//! `shoal route …`: lists routes, and repeats failed orders of certificates.
+//! `shoal route …`: lists routes, and repeats or forces orders of certificates.
 //!
 //! Routes belong to services, so `service create`, `service update` and `stack deploy` change them.
 
@@ -9,10 +9,12 @@ use crate::{
     response::rpc_error,
     view::route::listing,
 };
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use shoal_api::v1;
 use shoal_core::model::HttpRoute;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
@@ -20,6 +22,11 @@ pub(crate) enum RouteCommand {
     /// List routes
     #[command(visible_alias = "list")]
     Ls(ListArgs),
+    /// Replace a host's certificate and key now, and wait for the new ones
+    Renew {
+        /// Host name
+        host: String,
+    },
     /// Repeat failed orders of certificates now
     Retry {
         /// Host name (default: all hosts)
@@ -28,7 +35,8 @@ pub(crate) enum RouteCommand {
 }
 
 pub(crate) async fn run(client: &Client, command: RouteCommand) -> Result<()> {
-    let mut routing = client.connect().await?.routing();
+    let connection = client.connect().await?;
+    let mut routing = connection.routing();
     match command {
         RouteCommand::Ls(list) => {
             let response = routing
@@ -39,6 +47,7 @@ pub(crate) async fn run(client: &Client, command: RouteCommand) -> Result<()> {
             print_warnings(&response.problems);
             print(&listing(response, now())?.render(&list)?)
         }
+        RouteCommand::Renew { host } => renew(&connection, &host.to_ascii_lowercase()).await,
         RouteCommand::Retry { host } => {
             routing
                 .retry_orders(v1::RetryOrdersRequest {
@@ -49,6 +58,53 @@ pub(crate) async fn run(client: &Client, command: RouteCommand) -> Result<()> {
                 .map_err(rpc_error)?;
             print("Failed orders are repeated now. `shoal route ls` shows the result.\n")
         }
+    }
+}
+
+/// Requests an order and waits for its result. The leader limits the time that an order takes.
+async fn renew(connection: &Connection, host: &str) -> Result<()> {
+    let state = async || {
+        let list = connection
+            .routing()
+            .list_routes(v1::ListRoutesRequest {})
+            .await
+            .map_err(rpc_error)?
+            .into_inner();
+        ensure!(
+            list.settings.is_some_and(|it| !it.acme.is_empty()),
+            "the cluster has no ACME server"
+        );
+        let found = list
+            .routes
+            .into_iter()
+            .chain(list.dashboard)
+            .find(|it| it.route.as_ref().is_some_and(|it| it.host == host));
+        Ok(found
+            .with_context(|| format!("no route has the host {host:?}"))?
+            .certificate
+            .unwrap_or_default())
+    };
+    let request = v1::RetryOrdersRequest {
+        host: Some(host.to_owned()),
+        request_id: request_id(),
+    };
+    connection
+        .routing()
+        .renew_certificate(request)
+        .await
+        .map_err(rpc_error)?;
+    loop {
+        let now = state().await?;
+        // The request has set the time of the next attempt to 0, and the end of an order sets it again.
+        ensure!(
+            now.next_attempt == 0 || now.error.is_empty(),
+            "the order has failed, and will be repeated: {}",
+            crate::output::one_line(&now.error)
+        );
+        if now.next_attempt != 0 && now.order.is_none() {
+            return print(&format!("{host} has a new certificate.\n"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

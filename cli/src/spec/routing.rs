@@ -33,7 +33,7 @@ pub(super) struct CanaryFlags {
     /// Promote the canaries once they have been healthy for this long (default manual)
     #[arg(long, value_name = "DURATION|manual")]
     canary_promote: Option<String>,
-    /// Fail the update if the canaries answer a larger share of requests with a 5xx status
+    /// Fail the update if a larger share of the canaries' requests fails
     #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     canary_max_errors: Option<u32>,
 }
@@ -57,19 +57,19 @@ impl UpdateRoutes {
         sources.retain(|it| !self.publish_from_rm.contains(it) && !self.publish_from_add.contains(it));
         sources.extend(&self.publish_from_add);
         let routes = &mut spec.routing.routes;
-        let find = |routes: &[HttpRoute], other: &HttpRoute| {
-            routes
-                .iter()
-                .position(|it| it.host == other.host && it.path == other.path)
-        };
+        let find =
+            |routes: &[HttpRoute], other: &HttpRoute| routes.iter().position(|it| it.key() == other.key());
         for route in &self.route_rm {
             routes.remove(find(routes, route).ok_or_else(|| format!("the service has no route {route}"))?);
         }
         for route in &self.route_add {
             match find(routes, route) {
-                Some(index) if routes[index].has_auth() && !route.has_auth() => {
+                Some(index)
+                    if (routes[index].has_auth() && !route.has_auth())
+                        || (!routes[index].options.allow.is_empty() && route.options.allow.is_empty()) =>
+                {
                     return Err(format!(
-                        "this would remove the authentication of {route}; add --route-rm {route} to confirm that"
+                        "this would remove the authentication or allow list of {route}; add --route-rm {route} to confirm that"
                     ));
                 }
                 Some(index) => routes[index] = route.clone(),

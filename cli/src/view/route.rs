@@ -34,6 +34,7 @@ pub(crate) fn listing(mut response: v1::ListRoutesResponse, now: WallTime) -> Re
         let auth = [
             route.has_basic_auth().then_some("basic"),
             route.forward_auth.as_ref().map(|_| "forward"),
+            route.options.allow.first().map(|_| "allow list"),
         ];
         let (target, tasks) = match summary.service.is_empty() {
             true => ("dashboard".to_owned(), String::new()),

@@ -86,7 +86,15 @@ fn long_route(reader: &mut Reader<'_>, field: &Field<'_>) -> HttpRoute {
         match key {
             "sticky" => route.sticky = reader.boolean(&value).unwrap_or_default(),
             "strip_path" => route.strip_path = reader.boolean(&value).unwrap_or_default(),
-            "auth_headers" | "basic_auth_users" => {
+            "compress" => route.options.compress = reader.boolean(&value).unwrap_or_default(),
+            "request_headers" | "response_headers" if value.is_mapping() => {
+                for (name, text) in reader.plain_pairs(&value) {
+                    if let Err(message) = route.set(key, &format!("{name}:{text}")) {
+                        reader.error(&value, message);
+                    }
+                }
+            }
+            "auth_headers" | "basic_auth_users" | "allow" | "request_headers" | "response_headers" => {
                 for item in reader.one_or_list(&value) {
                     parse(reader, &item, |text| route.set(key, text));
                 }
@@ -96,6 +104,8 @@ fn long_route(reader: &mut Reader<'_>, field: &Field<'_>) -> HttpRoute {
     }
     // Elsewhere an empty value counts as absent. Here an unset variable would then publish the service.
     for (key, is_set) in [
+        ("allow", !route.options.allow.is_empty()),
+        ("exact_path", !route.path.is_empty()),
         ("basic_auth", route.basic_auth.is_some()),
         ("basic_auth_users", !route.basic_auth_users.is_empty()),
         ("forward_auth", route.forward_auth.is_some()),

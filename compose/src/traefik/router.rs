@@ -2,7 +2,12 @@
 //!
 //! Every option is translated, known to be unnecessary, or an error.
 
-use super::{Definitions, Options, ServiceLabels, rule};
+use super::{
+    Definitions, Options, ServiceLabels, middleware,
+    precedence::{Candidate, Scheme},
+    rule,
+    setup::{Setup, is_true},
+};
 use std::collections::BTreeMap;
 
 /// Bounds the expansion of chains.
@@ -11,81 +16,130 @@ const MAX_MIDDLEWARES: usize = 32;
 /// The keys of a route under `x-shoal`, each with one value or a list.
 pub(super) type RouteKeys = BTreeMap<&'static str, Vec<String>>;
 
-#[derive(Default)]
-pub(super) struct Router {
-    /// The routes by host and path.
-    pub(super) routes: BTreeMap<(String, String), RouteKeys>,
-    pub(super) has_tls: bool,
+/// Returns a candidate for each pattern of a router of the service with this index.
+pub(super) fn translate(
+    (index, labels): (usize, &ServiceLabels),
+    name: &str,
+    setup: &Setup,
+    middlewares: &Definitions,
+) -> Result<Vec<Candidate>, String> {
+    let options = &labels.routers[name];
+    let option = |key: &str| options.get(key).map_or("", String::as_str);
+    let (entry_points, is_internal) = (Vec::from_iter(list(option("entrypoints"))), is_internal(options));
+    let mut scheme = match scheme(options, &entry_points, setup) {
+        // Such a router is on a private entry point, and hides nothing.
+        Err(_) if is_internal && entry_points.iter().any(|it| setup.is_secure(it).is_err()) => {
+            return Ok(Vec::new());
+        }
+        scheme => scheme?,
+    };
+    let mut chain = Vec::new();
+    for names in setup
+        .entry_middlewares(&entry_points)?
+        .into_iter()
+        .chain([option("middlewares")])
+        .filter(|_| !is_internal)
+    {
+        chain.extend(expand(names, [middlewares, &setup.middlewares], true)?);
+    }
+    let redirects = chain.iter().any(|(_, it)| {
+        it.get("redirectscheme.scheme").is_some_and(|it| it == "https")
+            || it.get("headers.sslredirect").is_some_and(|it| is_true(it))
+    });
+    let has_twin = labels
+        .routers
+        .iter()
+        .any(|(other, it)| other != name && it.get("rule") == options.get("rule"));
+    if redirects && scheme == Scheme::Unknown && has_twin {
+        scheme = Scheme::Http;
+    }
+    // Routes redirect to HTTPS by themselves.
+    let serves = !(is_internal || (redirects && scheme == Scheme::Http));
+    let patterns = match rule::parse(option("rule")) {
+        Err(_) if !serves && scheme == Scheme::Http => Vec::new(),
+        patterns => patterns.map_err(|error| format!("rule: {error}"))?,
+    };
+    let priority = match option("priority") {
+        "" | "0" => option("rule").len().try_into().unwrap_or(i64::MAX),
+        text => text.parse().or(Err("priority: expected a number"))?,
+    };
+    let backend = serves
+        .then(|| service(options.get("service"), labels))
+        .transpose()?;
+    let candidates = patterns.into_iter().map(|pattern| {
+        let mut keys = backend.clone();
+        if let Some(keys) = &mut keys {
+            for (name, options) in &chain {
+                middleware::apply(keys, &pattern.path, options)
+                    .map_err(|error| format!("middleware {name}: {error}"))?;
+            }
+        }
+        Ok(Candidate {
+            service: index,
+            router: name.to_owned(),
+            pattern,
+            scheme,
+            priority,
+            keys,
+        })
+    });
+    candidates.collect()
 }
 
-pub(super) fn translate(
-    options: &Options,
-    labels: &ServiceLabels,
-    middlewares: &Definitions,
-) -> Result<Router, String> {
-    let (mut router, mut is_plain_only) = (Router::default(), false);
+/// Returns whether the router leads to a service of Traefik itself, such as its dashboard.
+pub(super) fn is_internal(options: &Options) -> bool {
+    options.get("service").is_some_and(|it| it.ends_with("@internal"))
+}
+
+fn scheme(options: &Options, entry_points: &[&str], setup: &Setup) -> Result<Scheme, String> {
+    let mut is_secure = false;
     for (key, value) in options {
         match key.as_str() {
-            "rule" | "service" | "middlewares" => {}
-            "tls" => router.has_tls |= !value.eq_ignore_ascii_case("false"),
-            _ if key == "tls.certresolver" || key.starts_with("tls.domains") => router.has_tls = true,
-            "entrypoints" => {
-                // Another entry point may be reachable only from a private network.
-                if let Some(name) =
-                    list(value).find(|it| !["web", "http", "websecure", "web-secure", "https"].contains(it))
-                {
-                    return Err(format!(
-                        "entrypoints: expected web, websecure, http or https, found {name:?}; a route is public"
-                    ));
-                }
-                is_plain_only = list(value).all(|it| ["web", "http"].contains(&it));
-            }
+            "rule" | "service" | "middlewares" | "entrypoints" | "priority" => {}
+            "tls" => is_secure |= !value.eq_ignore_ascii_case("false"),
+            _ if key == "tls.certresolver" || key.starts_with("tls.domains") => is_secure = true,
             _ => return Err(unsupported(key)),
         }
     }
-    router.has_tls |= !is_plain_only;
-    let chain = expand(
-        options.get("middlewares").map_or("", String::as_str),
-        middlewares,
-        true,
-    )?;
-    let redirects = |(_, options): &(&str, &Options)| {
-        options
-            .get("redirectscheme.scheme")
-            .is_some_and(|it| it == "https")
-    };
-    // Routes redirect to HTTPS by themselves.
-    if !router.has_tls && chain.iter().any(redirects) {
-        return Ok(router);
+    for name in entry_points {
+        is_secure |= setup.is_secure(name)?;
     }
-    let backend = service(options.get("service"), labels)?;
-    let rule = options.get("rule").ok_or("it has no rule")?;
-    for (host, path) in rule::parse(rule).map_err(|error| format!("rule: {error}"))? {
-        let mut keys = backend.clone();
-        for (name, options) in &chain {
-            middleware(&mut keys, &path, options).map_err(|error| format!("middleware {name}: {error}"))?;
-        }
-        router.routes.insert((host, path), keys);
-    }
-    Ok(router)
+    Ok(match (is_secure, entry_points) {
+        (true, _) => Scheme::Https,
+        (false, []) => Scheme::Unknown,
+        (false, _) => Scheme::Http,
+    })
 }
 
 /// Looks up a list of middleware. With `allows_chains`, a chain is replaced by its members.
 fn expand<'a>(
     names: &'a str,
-    defined: &'a Definitions,
+    defined @ [labels, supplied]: [&'a Definitions; 2],
     allows_chains: bool,
 ) -> Result<Vec<(&'a str, &'a Options)>, String> {
     let mut all = Vec::new();
     for name in list(names) {
-        let options = defined
+        let options = labels
             .get(local_name(name))
-            .ok_or_else(|| format!("middleware {name} is not defined by this stack's labels"))?;
+            .or_else(|| supplied.get(name.split('@').next()?));
+        let options = options.ok_or_else(|| {
+            format!(
+                "middleware {name} is not defined by this stack's labels or in x-shoal.traefik.middlewares"
+            )
+        })?;
         match options
             .get("chain.middlewares")
             .filter(|_| allows_chains && options.len() == 1)
         {
-            Some(members) => all.extend(expand(members, defined, false)?),
+            Some(members) => all.extend(expand(
+                members,
+                if labels.contains_key(local_name(name)) {
+                    defined
+                } else {
+                    [supplied; 2]
+                },
+                false,
+            )?),
             None => all.push((name, options)),
         }
         if all.len() > MAX_MIDDLEWARES {
@@ -96,12 +150,15 @@ fn expand<'a>(
 }
 
 fn service(name: Option<&String>, labels: &ServiceLabels) -> Result<RouteKeys, String> {
-    const NO_PORT: &str = "expected one label traefik.http.services.NAME.loadbalancer.server.port";
+    const NO_PORT: &str =
+        "expected one label traefik.http.services.NAME.loadbalancer.server.port, or one port in expose";
+    let implicit = Options::new();
     let options = match name {
         Some(name) => labels
             .services
             .get(local_name(name))
             .ok_or_else(|| format!("service {name} is not defined by this service's labels"))?,
+        None if labels.services.is_empty() => &implicit,
         None => labels
             .services
             .values()
@@ -109,15 +166,18 @@ fn service(name: Option<&String>, labels: &ServiceLabels) -> Result<RouteKeys, S
             .filter(|_| labels.services.len() == 1)
             .ok_or(NO_PORT)?,
     };
-    let mut keys = RouteKeys::new();
+    let mut keys = RouteKeys::from_iter(labels.port.clone().map(|port| ("port", vec![port])));
     for (key, value) in options {
         let (route_key, value) = match (
             key.strip_prefix("loadbalancer.").unwrap_or_default(),
             value.as_str(),
         ) {
             ("server.port", port) => ("port", port),
-            ("server.scheme", scheme @ ("http" | "h2c")) => ("protocol", scheme),
-            ("passhostheader", "true") | ("sticky" | "sticky.cookie", "false") => continue,
+            ("server.scheme", scheme @ ("http" | "https" | "h2c")) => ("protocol", scheme),
+            (option, _) if option.starts_with("healthcheck.") => continue,
+            ("passhostheader", "true")
+            | ("responseforwarding.flushinterval", _)
+            | ("sticky" | "sticky.cookie", "false") => continue,
             (
                 "sticky"
                 | "sticky.cookie"
@@ -137,35 +197,6 @@ fn service(name: Option<&String>, labels: &ServiceLabels) -> Result<RouteKeys, S
     }
 }
 
-fn middleware(keys: &mut RouteKeys, path: &str, options: &Options) -> Result<(), String> {
-    for (key, value) in options {
-        let items = || list(value).map(str::to_owned).collect();
-        let (route_key, values) = match key.as_str() {
-            "redirectscheme.scheme" if value == "https" => continue,
-            "redirectscheme.permanent" => continue,
-            "basicauth.realm" if options.contains_key("basicauth.users") => continue,
-            "forwardauth.trustforwardheader" if options.contains_key("forwardauth.address") => continue,
-            "basicauth.users" => ("basic_auth_users", items()),
-            // The authentication service would see another path than under Traefik.
-            "forwardauth.address" if keys.contains_key("strip_path") => {
-                return Err("forwardauth must precede stripprefix".to_owned());
-            }
-            "forwardauth.address" => ("forward_auth", vec![value.clone()]),
-            "forwardauth.authresponseheaders" if options.contains_key("forwardauth.address") => {
-                ("auth_headers", items())
-            }
-            "stripprefix.prefixes" if list(value).any(|it| it.trim_end_matches('/') == path) => {
-                ("strip_path", vec!["true".to_owned()])
-            }
-            _ => return Err(unsupported(key)),
-        };
-        if keys.insert(route_key, values).is_some() {
-            return Err(format!("a route can have {key} only once"));
-        }
-    }
-    Ok(())
-}
-
 /// Removes the suffix of Docker's providers. A name from another provider then matches no definition.
 fn local_name(name: &str) -> &str {
     name.strip_suffix("@docker")
@@ -173,7 +204,7 @@ fn local_name(name: &str) -> &str {
         .unwrap_or(name)
 }
 
-fn list(value: &str) -> impl Iterator<Item = &str> {
+pub(super) fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

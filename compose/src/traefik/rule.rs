@@ -1,5 +1,7 @@
 //! Parses the rules of Traefik's routers, as far as routes can express them.
 
+use shoal_core::model::ANY_HOST;
+
 /// The limits of nested parentheses, and of the routes that one rule yields.
 const MAX_DEPTH: usize = 16;
 const MAX_ALTERNATIVES: usize = 256;
@@ -7,7 +9,27 @@ const MAX_ALTERNATIVES: usize = 256;
 #[derive(Clone, Copy)]
 struct Alternative<'a> {
     host: Option<&'a str>,
-    path: Option<&'a str>,
+    path: Option<(&'a str, bool)>,
+}
+
+/// A set of requests that one route can match.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Pattern {
+    /// [`ANY_HOST`] if the rule names none.
+    pub(super) host: String,
+    /// A prefix of characters, unless it is exact.
+    pub(super) path: String,
+    pub(super) is_exact: bool,
+}
+
+impl Pattern {
+    /// Returns whether all paths of `other` match.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        match self.is_exact {
+            true => other.is_exact && other.path == self.path,
+            false => other.path.starts_with(&self.path),
+        }
+    }
 }
 
 /// The rest of the rule.
@@ -15,16 +37,28 @@ struct Parser<'a>(&'a str);
 
 type Parsed<'a> = Result<Vec<Alternative<'a>>, String>;
 
-/// Returns the pairs of host and path prefix that a rule matches.
-pub(super) fn parse(rule: &str) -> Result<Vec<(String, String)>, String> {
+/// Returns the patterns that a rule matches.
+pub(super) fn parse(rule: &str) -> Result<Vec<Pattern>, String> {
     let mut parser = Parser(rule);
     let alternatives = parser.any_of(0)?;
     if !parser.0.trim().is_empty() {
         return Err(parser.expected("&& or ||"));
     }
     let pairs = alternatives.into_iter().map(|it| {
-        let host = it.host.ok_or("a route needs a Host")?.to_ascii_lowercase();
-        Ok((host, it.path.unwrap_or_default().trim_end_matches('/').to_owned()))
+        let (path, is_exact) = it.path.unwrap_or(("/", false));
+        // Traefik takes these literally, and a route would match more.
+        if !path.starts_with('/') || path.contains('*') || it.host.is_some_and(|host| host.contains('*')) {
+            return Err("expected a host and a path without `*`, and a slash before the path".to_owned());
+        }
+        Ok(Pattern {
+            host: it
+                .host
+                .unwrap_or(ANY_HOST)
+                .trim_end_matches('.')
+                .to_ascii_lowercase(),
+            path: path.to_owned(),
+            is_exact,
+        })
     });
     pairs.collect()
 }
@@ -49,7 +83,7 @@ impl<'a> Parser<'a> {
                 .flat_map(|one| others.iter().map(|other| one.and(*other)));
             all = pairs
                 .collect::<Option<_>>()
-                .ok_or("a route has only one Host and one PathPrefix")?;
+                .ok_or("a route has only one Host and one path")?;
         }
         Ok(all)
     }
@@ -65,10 +99,15 @@ impl<'a> Parser<'a> {
         } else if self.take("PathPrefix(") {
             self.arguments(|path| Alternative {
                 host: None,
-                path: Some(path),
+                path: Some((path, false)),
+            })?
+        } else if self.take("Path(") {
+            self.arguments(|path| Alternative {
+                host: None,
+                path: Some((path, true)),
             })?
         } else {
-            return Err(self.expected("the matcher Host or PathPrefix"));
+            return Err(self.expected("the matcher Host, Path or PathPrefix"));
         };
         if self.take(")") {
             Ok(all)
@@ -129,13 +168,13 @@ mod tests {
     fn and_binds_more_tightly_than_or() {
         let routes = parse("Host(`A`) || (Host(`b`, \"c\")) && PathPrefix(`/x/`)").unwrap();
         assert_eq!(
-            Vec::from_iter(routes.iter().map(|(host, path)| format!("{host}{path}"))),
-            ["a", "b/x", "c/x"]
+            Vec::from_iter(routes.iter().map(|it| format!("{}{}", it.host, it.path))),
+            ["a/", "b/x/", "c/x/"]
         );
         for rule in [
             "Host(`a`) && !PathPrefix(`/x`)",
             "Host(`a`) && Host(`b`)",
-            "PathPrefix(`/`)",
+            "Host(`*`)",
             &"(".repeat(100_000),
         ] {
             assert!(parse(rule).is_err(), "{rule}");

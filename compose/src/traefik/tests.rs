@@ -78,14 +78,14 @@ fn common_labels_become_a_route_that_the_printed_file_keeps() {
         "services.web.loadbalancer.sticky.cookie=true",
     ]);
     let expected = [parse_route(&format!(
-        "a.test/api:80,sticky,strip_path,basic_auth_users={USER}"
+        "a.test/api*:80,sticky,strip_path,basic_auth_users={USER}"
     ))
     .unwrap()];
     assert_eq!(routes(&loaded), expected);
     assert_eq!(routes(&load_text(&loaded.merged, false)), expected);
     assert_eq!(
         routes(&with_labels(&["routers.web.entrypoints=web"])),
-        [parse_route("a.test/api:80,tls=off").unwrap()]
+        [parse_route("a.test/api*:80,tls=off").unwrap()]
     );
 }
 
@@ -95,7 +95,7 @@ fn no_restriction_is_dropped() {
         ("routers.web.middlewares=sso@file", "sso@file is not defined"),
         ("routers.web.tls.options=mtls", "tls.options"),
         ("routers.web.entrypoints=vpn", "vpn"),
-        ("routers.web.priority=1", "priority"),
+        ("routers.web.priority=high", "priority"),
         ("routers.web.middleware=login", "middleware cannot"),
         ("router.web.middlewares=login", "traefik.http.router.web"),
         ("routers.other.rule=Host(`b`) && ClientIP(`::1`)", "ClientIP"),
@@ -103,7 +103,9 @@ fn no_restriction_is_dropped() {
         assert_refused(&with_labels(&[label]), phrase);
     }
     for (option, phrase) in [
-        ("ipallowlist.sourcerange=10.0.0.0/8", "ipallowlist"),
+        ("ipallowlist.ipstrategy.depth=1", "ipallowlist"),
+        ("ipallowlist.sourcerange=", "allow is empty"),
+        ("headers.allowedhosts=a", "allowedhosts"),
         ("basicauth.usersfile=/users", "usersfile"),
         ("basicauth.users=", "basic_auth_users is empty"),
         ("basicauth.realm=x", "realm"),
@@ -127,7 +129,11 @@ fn no_restriction_is_dropped() {
 fn invalid_settings_under_x_shoal_are_refused() {
     for (settings, phrase) in [
         ("routes: [a.test]", "x-shoal.routes[0]"),
-        ("routes: ['*.a.test:80']", "wildcard"),
+        (
+            r#"routes: [{host: a, port: 80, response_headers: {A: "b\r\nC: d"}}]"#,
+            "line break",
+        ),
+        ("routes: ['a:80,rate_limit=0/s']", "expected a rate"),
         ("routes: [a.test/x/../y:80]", "expected a path"),
         (
             "routes: [{host: a, port: 80, basic_auth: '${UNSET:-}'}]",
@@ -148,4 +154,21 @@ fn invalid_settings_under_x_shoal_are_refused() {
             phrase,
         );
     }
+}
+
+#[test]
+fn the_flags_of_traefik_and_supplied_middleware_apply() {
+    let file = "
+x-shoal: {traefik: {middlewares: {office: {ipAllowList: {sourceRange: [10.0.0.0/8]}}}}}
+services:
+  proxy: {image: 'traefik:3', command: '--entrypoints.edge.address=:443 --entrypoints.edge.http.middlewares=office@file'}
+  web: {image: x, expose: [80], labels: [traefik.enable=1, 'traefik.http.routers.a.rule=Host(`a`)', traefik.http.routers.a.entrypoints=edge]}
+  hidden: {image: x, expose: [80], labels: ['traefik.http.routers.b.rule=Host(`b`)']}";
+    let loaded = load_text(file, false);
+    assert_eq!(routes(&loaded), [parse_route("a:80,allow=10.0.0.0/8").unwrap()]);
+    assert_eq!(loaded.stack.unwrap().services["hidden"].routing.routes, []);
+    assert_refused(
+        &load_text(&file.replace("=:443", "=10.0.0.1:443"), false),
+        "may be private",
+    );
 }

@@ -212,6 +212,7 @@ impl Confinement<'_> {
             redirect: _,
             basic_auth_users: _,
             auth_headers: _,
+            options: _,
             timeout: _,
         } = route;
         if !self.rights.has_host(host) {

@@ -225,6 +225,10 @@ pub(super) fn table_endpoint(
         on_wire,
         draining: task.desired >= DesiredState::Shutdown,
         ports: revision_ports(view, task, service),
+        moved_ports: service
+            .filter(|it| it.revision != task.revision)
+            .map(routes::moved_ports)
+            .unwrap_or_default(),
     })
 }
 

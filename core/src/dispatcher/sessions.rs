@@ -303,7 +303,12 @@ impl Sessions {
                     touched.tasks.insert(task.id.clone());
                 }
             }
-            if service_affects_names(sides) {
+            let [moved_were, moved_are] = sides.map(|service| {
+                service
+                    .map(|it| (it.revision, crate::routes::moved_ports(it)))
+                    .filter(|it| !it.1.is_empty())
+            });
+            if service_affects_names(sides) || moved_were != moved_are {
                 for task in view.tasks_of_service(id) {
                     self.mark_endpoint(view, batch, task, touched);
                 }

@@ -183,6 +183,8 @@ pub struct TableEndpoint {
     /// The ports of the task's revision, if they differ from the service's current ports.
     #[serde(default)]
     pub ports: Option<Vec<PublishedPort>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved_ports: Vec<crate::routes::MovedPort>,
 }
 
 /// A change to the network tables. With full assignments it lists everything, and the worker discards its old

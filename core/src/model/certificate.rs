@@ -19,6 +19,9 @@ pub struct HostCertificate {
     pub failures: u32,
     /// Why the latest attempt failed; empty if it succeeded.
     pub error: String,
+    /// The directory that issued the certificate, if the latest attempt used another one.
+    #[serde(default)]
+    pub issued_by: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

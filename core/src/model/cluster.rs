@@ -139,6 +139,8 @@ pub struct ClusterStatus {
     /// The receivers of alerts by name. They are no part of the spec, which clients read and write back whole.
     #[serde(default)]
     pub alerts: BTreeMap<String, AlertReceiver>,
+    #[serde(default)]
+    pub addresses: BTreeMap<std::net::IpAddr, super::FloatingAddress>,
 }
 
 /// The state of a restored cluster in which no task starts or ends and nothing is backed up.

@@ -1,6 +1,8 @@
 //! HTTP routes, the cluster's routing settings, and canaries.
 
-use super::{PortSource, Revision, Service, Slot, Timestamp};
+use super::{
+    ANY_HOST, PathMatch, PortSource, Revision, RouteOptions, RoutingOptions, Service, Slot, Timestamp,
+};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::IpAddr, time::Duration};
@@ -20,7 +22,14 @@ pub struct RoutingSpec {
 impl RoutingSpec {
     /// Returns the name of an option that restricts clients and that the last release lacks.
     pub fn newest_restriction(&self) -> Option<&'static str> {
-        (!self.publish_from.is_empty()).then_some("publish_from")
+        let of_routes = self
+            .routes
+            .iter()
+            .any(HttpRoute::needs_format_18)
+            .then_some("options of its routes");
+        (!self.publish_from.is_empty())
+            .then_some("publish_from")
+            .or(of_routes)
     }
 
     /// Adapts the limits to the ports of an earlier revision. A port without a limit gets the one that it had then.
@@ -42,6 +51,18 @@ impl RoutingSpec {
     /// Copies the options that a client of the last release drops when it sends a spec back.
     pub fn keep_newest_options(&mut self, stored: &Self) {
         self.publish_from.clone_from(&stored.publish_from);
+        let mut known = Vec::from_iter(&stored.routes);
+        for route in &mut self.routes {
+            let index = known
+                .iter()
+                .position(|old| (&old.host, &old.path) == (&route.host, &route.path));
+            if let Some(old) = index
+                .map(|index| known.remove(index))
+                .filter(|_| route.options.is_default())
+            {
+                route.options = old.options.clone();
+            }
+        }
     }
 }
 
@@ -49,9 +70,9 @@ impl RoutingSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HttpRoute {
-    /// A lower-case name, `*.DOMAIN` or an IPv4 address.
+    /// A lower-case name, `*.DOMAIN`, [`ANY_HOST`] or an IPv4 address.
     pub host: String,
-    /// A prefix of whole segments without a trailing slash. Empty for all paths.
+    /// A prefix of whole segments without a trailing slash, unless the options differ. Empty for all paths.
     pub path: String,
     /// 0 for a redirect.
     pub port: u16,
@@ -71,6 +92,8 @@ pub struct HttpRoute {
     pub auth_headers: Vec<String>,
     /// The longest silence during a request.
     pub timeout: Option<Duration>,
+    #[serde(skip_serializing_if = "RouteOptions::is_default")]
+    pub options: RouteOptions,
 }
 
 /// The protocol between the proxy and a task.
@@ -80,6 +103,8 @@ pub enum RouteProtocol {
     Http1,
     /// HTTP/2 without TLS, as gRPC servers use it.
     H2c,
+    /// HTTP/1 with TLS. The task's certificate is not verified.
+    Https,
 }
 
 /// The source of a host's certificate.
@@ -107,6 +132,8 @@ pub struct RoutingSettings {
     /// Additional roots for the connection to it, in PEM.
     pub acme_root: String,
     pub acme_email: String,
+    #[serde(default)]
+    pub options: RoutingOptions,
 }
 
 /// Makes an update start with extra tasks of the new revision, and wait for their promotion.
@@ -117,7 +144,7 @@ pub struct CanarySpec {
     pub weight: Option<u32>,
     /// How long they must be healthy to be promoted automatically.
     pub promote_after: Option<Duration>,
-    /// The highest tolerated percentage of responses with a 5xx status.
+    /// The highest tolerated percentage of failed requests.
     pub max_errors: Option<u32>,
 }
 
@@ -165,19 +192,31 @@ impl HttpRoute {
 
     /// Returns whether the host's certificate comes from the cluster's ACME server, if it has one.
     pub fn uses_acme(&self) -> bool {
-        self.tls == RouteTls::Auto && self.requires_https() && self.host.parse::<IpAddr>().is_err()
+        self.tls == RouteTls::Auto
+            && self.requires_https()
+            && self.host != ANY_HOST
+            && self.host.parse::<IpAddr>().is_err()
     }
 
-    /// Returns whether `path` starts with all segments of the route's path.
+    /// Returns whether the route's path matches `path`.
     pub fn covers(&self, path: &str) -> bool {
         let rest = path.strip_prefix(&self.path);
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']))
+        rest.is_some_and(|rest| match self.options.matching {
+            PathMatch::Prefix => true,
+            PathMatch::Segments => rest.is_empty() || rest.starts_with(['/', '?']),
+            PathMatch::Exact => rest.is_empty() || rest.starts_with('?'),
+        })
     }
 }
 
 impl fmt::Display for HttpRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.host, self.path)
+        let Self { host, path, .. } = self;
+        match self.options.matching {
+            PathMatch::Prefix => write!(f, "{host}{path}*"),
+            PathMatch::Segments => write!(f, "{host}{path}"),
+            PathMatch::Exact => write!(f, "{host},exact_path={path}"),
+        }
     }
 }
 
@@ -201,6 +240,7 @@ impl Default for RoutingSettings {
             acme: String::new(),
             acme_root: String::new(),
             acme_email: String::new(),
+            options: RoutingOptions::default(),
         }
     }
 }

@@ -264,12 +264,12 @@ impl DirtySet {
                     self.mark_displaced_tasks(view, service);
                 }
             }
-            // The result of a backup or an alert affects no service.
+            // The result of a backup, an alert or a floating address affects no service.
             Object::Cluster(new)
                 if matches!(&event.old, Some(Object::Cluster(old))
                     if old.spec == new.spec &&
-                        (old.status.backup != new.status.backup || old.status.alerts != new.status.alerts)) =>
-                {}
+                        (old.status.backup != new.status.backup || old.status.alerts != new.status.alerts
+                            || old.status.addresses != new.status.addresses)) => {}
             Object::Cluster(_) => self
                 .sweeps
                 .extend(view.services().map(|service| service.id.clone())),

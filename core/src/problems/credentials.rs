@@ -14,6 +14,23 @@ const NOTICE_FRACTION: u32 = 6;
 
 pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
     let mut problems = Vec::from_iter(view.users().flat_map(|user| of_user(user, seen.wall)));
+    if let Some(cluster) = view
+        .cluster()
+        .filter(|_| !crate::certificates::hosts(view).is_empty())
+        && let (Some(account), settings) = (&cluster.status.acme_account, &cluster.spec.routing)
+        && account.directory == settings.acme
+        && account.email != settings.acme_email
+    {
+        let cause = format!(
+            "the ACME server has not accepted the contact {:?}",
+            settings.acme_email
+        );
+        problems.push(Subject::Cluster.has(
+            "acme-contact",
+            cause,
+            "run `shoal cluster update --acme-email ADDRESS`",
+        ));
+    }
     for (host, certificate) in &seen.certificates {
         let subject = Subject::Route((*host).to_owned());
         let step = "see `shoal route ls`, and then run `shoal route retry` or update the route's secret";

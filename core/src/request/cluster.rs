@@ -117,6 +117,7 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
     if spec.routing != cluster.spec.routing {
         // The change may have removed the cause of failed orders.
         routing::retry(tx, None)?;
+        routing::return_to_issuer(tx, &spec.routing.acme);
     }
     if spec.dashboard_host != cluster.spec.dashboard_host {
         routing::discard_certificate(tx, &spec.dashboard_host);

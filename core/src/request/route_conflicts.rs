@@ -43,7 +43,9 @@ pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -
             Change::Put(_) | Change::Delete(_) => {}
         }
     }
-    let affects_hosts = !changed.is_empty() || dashboard != routes::dashboard_host(before);
+    let zones = [before, after].map(|view| Some(&view.cluster()?.spec.routing.options.dns_zones));
+    let affects_hosts =
+        !changed.is_empty() || zones[0] != zones[1] || dashboard != routes::dashboard_host(before);
     if affects_ports || affects_hosts {
         check_ports(after)?;
     }
@@ -102,8 +104,17 @@ fn check_hosts(view: &StoreView) -> PlanResult<()> {
                 "a host belongs to one stack, but {:?} and {name:?} would share {host}",
                 owner.spec.name
             )
-        } else if let Some(other) = paths.insert((host, &route.path), name) {
+        } else if let Some(other) = paths.insert(route.key(), name) {
             format!("the route {route} would lead to both {other:?} and {name:?}")
+        } else if host.starts_with("*.")
+            && route.uses_acme()
+            && view
+                .cluster()
+                .is_none_or(|it| it.spec.routing.options.zone_of(host).is_none())
+        {
+            format!(
+                "a wildcard certificate for {host} needs `shoal cluster update --acme-dns-zones`; or set tls to secret:NAME or off"
+            )
         } else if first.tls != route.tls {
             format!(
                 "expected the same tls in all routes of {host}, found {} and {}",

@@ -9,7 +9,7 @@ use crate::{
     certificates::{self, OrderReport},
     model::{
         AcmeAccount, CanaryStatus, Cluster, HostCertificate, Revision, Service, ServiceId, Timestamp,
-        UpdateState,
+        UpdateState, WallTime,
     },
     rejection::{Rejection, RejectionCode},
     resolve,
@@ -19,7 +19,7 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoutingChange {
-    /// Stores the ACME account, or forgets one that the server does not know.
+    /// Stores the ACME account.
     SetAccount(Option<AcmeAccount>),
     Order {
         host: String,
@@ -31,6 +31,17 @@ pub enum RoutingChange {
         host: Option<String>,
     },
     RemoveObsoleteCertificates,
+    /// Orders a new certificate for this host, even if it has a valid one.
+    Renew {
+        host: String,
+    },
+    Address {
+        address: std::net::IpAddr,
+        change: super::AddressChange,
+    },
+    RunHook(super::HookRun),
+    /// Removes a hook's run by its name.
+    EndHook(String),
     /// Lets the update of a service continue beyond its canaries.
     Promote {
         reference: String,
@@ -52,6 +63,9 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &RoutingChange) -> PlanRe
                 tx.put(cluster);
             }
         }
+        // The server has changed during the order.
+        RoutingChange::Order { directory, .. }
+            if certificates::directory(view).is_some_and(|it| it != directory) => {}
         RoutingChange::Order {
             host,
             directory,
@@ -71,6 +85,10 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &RoutingChange) -> PlanRe
                 tx.delete(ObjectKey::HostCertificate(host.to_owned()));
             }
         }
+        RoutingChange::Renew { host } => renew(tx, host)?,
+        RoutingChange::Address { address, change } => super::floating::change(tx, *address, change)?,
+        RoutingChange::RunHook(run) => super::hook::run(tx, run)?,
+        RoutingChange::EndHook(name) => super::hook::end(tx, name),
         RoutingChange::Promote { reference } => promote(tx, reference)?,
         RoutingChange::FailCanary {
             service,
@@ -138,6 +156,8 @@ pub(super) fn retry(tx: &mut Transaction<'_>, host: Option<&str>) -> PlanResult<
     for certificate in failed.filter(|it| host.is_none_or(|host| host == it.host)) {
         tx.put(HostCertificate {
             next_attempt: tx.wall,
+            // The delays start over, so that manual attempts postpone no automatic one.
+            failures: 1,
             ..HostCertificate::clone(certificate)
         });
     }
@@ -146,9 +166,45 @@ pub(super) fn retry(tx: &mut Transaction<'_>, host: Option<&str>) -> PlanResult<
             RejectionCode::NotFound,
             format!("no order for {host:?} has failed"),
         )
-        .with_hint("`shoal route ls` shows the state of each certificate")),
+        .with_hint(
+            "`shoal route ls` shows the state of each certificate, and `shoal route renew` replaces one",
+        )),
         None => Ok(()),
     }
+}
+
+/// Keeps the certificates that the new ACME server has issued before it was replaced by another.
+pub(super) fn return_to_issuer(tx: &mut Transaction<'_>, directory: &str) {
+    for stored in tx
+        .base()
+        .certificates()
+        .filter(|it| it.issued_by == directory && !directory.is_empty())
+    {
+        if let Some(issued) = &stored.issued {
+            let mut certificate = HostCertificate::clone(stored);
+            certificate.record(directory, &OrderReport::Issued(issued.clone()), WallTime(0));
+            tx.put(certificate);
+        }
+    }
+}
+
+fn renew(tx: &mut Transaction<'_>, host: &str) -> PlanResult<()> {
+    let view = tx.base();
+    if certificates::directory(view).is_none() || !certificates::hosts(view).contains(host) {
+        return Err(Rejection::new(
+            RejectionCode::NotFound,
+            format!("{host:?} gets no certificate from an ACME server"),
+        )
+        .with_hint("`shoal route ls` shows the source of each certificate"));
+    }
+    if let Some(stored) = view.certificate(host) {
+        tx.put(HostCertificate {
+            next_attempt: WallTime(0),
+            failures: stored.failures.min(1),
+            ..HostCertificate::clone(stored)
+        });
+    }
+    Ok(())
 }
 
 /// Removes the certificate of the dashboard's new host. If the host had a route, workers have seen its key.

@@ -35,7 +35,8 @@ use serde::{Deserialize, Serialize};
 /// - 15: routes, certificates, canaries, HTTP and TCP health checks
 /// - 16: cron schedules, autoscaling, rebalancing, affinity, constraints with `in` and `exists`
 /// - 17: roles, tokens, the stacks that volumes belong to, the dashboard's host
-/// - 18: data identities, backup histories, pins and excludes, alerts, and ports for one IP family or some subnets
+/// - 18: data identities, backup histories, pins and excludes, alerts, floating addresses, options of routes,
+///   DNS-01, and ports for one IP family or some subnets
 pub const ENTRY_VERSION: u32 = 18;
 
 /// The format assumed for members that report none, as those of version 2 did.

@@ -53,5 +53,8 @@ pub(crate) const ROLES: u32 = 17;
 pub const DATA_IDENTITIES: u32 = 18;
 /// Ports that are published on `0.0.0.0` or `::` alone. An older node would take that for an address of its own.
 pub(crate) const SINGLE_FAMILY_PORTS: u32 = 18;
+/// Floating addresses, hooks, and the options of routes.
+pub const SITES: u32 = 18;
+
 /// Node conditions and alerts.
 pub(crate) const HEALTH: u32 = 18;

@@ -1,7 +1,7 @@
 //! Parses routes and the URLs and user lists that they refer to.
 
 use super::{decode, parse_duration};
-use crate::model::{HttpRoute, RouteProtocol, RouteTls};
+use crate::model::{HttpRoute, PathMatch, RouteOptions, RouteProtocol, RouteTls, parse_subnet};
 use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
 
 /// The highest bcrypt cost. Anyone can make the proxy verify a password, which takes a second at this cost.
@@ -84,13 +84,24 @@ impl HttpRoute {
         let flag = || value.parse().ok().ok_or_else(|| expected("true or false"));
         match key {
             "host" => self.host = value.trim_end_matches('.').to_ascii_lowercase(),
-            "path" => value.trim_end_matches('/').clone_into(&mut self.path),
+            "path" | "exact_path" if !self.path.is_empty() => {
+                return Err("the route already has a path".to_owned());
+            }
+            "path" => {
+                (self.path, self.options.matching) = match value.strip_suffix('*') {
+                    Some("" | "/") => Default::default(),
+                    Some(prefix) => (prefix.to_owned(), PathMatch::Prefix),
+                    None => (value.trim_end_matches('/').to_owned(), PathMatch::Segments),
+                }
+            }
+            "exact_path" => (self.path, self.options.matching) = (value.to_owned(), PathMatch::Exact),
             "port" => self.port = parse_port(value)?,
             "protocol" => {
                 self.protocol = match value {
                     "http" => RouteProtocol::Http1,
                     "h2c" => RouteProtocol::H2c,
-                    _ => return Err(expected("http, or h2c for gRPC")),
+                    "https" => RouteProtocol::Https,
+                    _ => return Err(expected("http, https, or h2c for gRPC")),
                 };
             }
             "strip_path" => self.strip_path = flag()?,
@@ -104,10 +115,68 @@ impl HttpRoute {
             "timeout" => {
                 self.timeout = Some(parse_duration(value).ok_or_else(|| expected("a duration such as 90s"))?);
             }
+            "compress" => self.options.compress = flag()?,
+            _ => self.options.set(key, value)?,
+        }
+        Ok(())
+    }
+}
+
+impl RouteOptions {
+    fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
+        let expected = |what: &str| format!("expected {what}, found {value:?}");
+        let header = || {
+            let (name, text) = value.split_once(':').ok_or_else(|| expected("NAME: VALUE"))?;
+            Ok::<_, String>([(
+                name.trim().to_ascii_lowercase(),
+                text.trim_matches(' ').to_owned(),
+            )])
+        };
+        match key {
+            "request_headers" => self.request_headers.extend(header()?),
+            "response_headers" => self.response_headers.extend(header()?),
+            "hsts" => match value {
+                "true" => self.set("hsts", "8760h")?,
+                "false" => {}
+                _ => {
+                    let age =
+                        parse_duration(value).ok_or_else(|| expected("true, or a duration such as 720h"))?;
+                    self.set(
+                        "response_headers",
+                        &format!("strict-transport-security: max-age={}", age.as_secs()),
+                    )?;
+                }
+            },
+            "allow" => self.allow.push(parse_subnet(value)?),
+            "rate_limit" => {
+                let (count, interval) =
+                    parse_rate(value).ok_or_else(|| expected("a rate such as 10/s or 100/5m"))?;
+                self.rate_interval = Some(interval);
+                self.rate_burst.get_or_insert(count);
+            }
+            "rate_burst" => {
+                self.rate_burst = Some(
+                    value
+                        .parse()
+                        .ok()
+                        .ok_or_else(|| expected("a number of requests"))?,
+                );
+            }
+            "max_body" => {
+                self.max_body = Some(value.parse().ok().ok_or_else(|| expected("a size such as 10M"))?);
+            }
             _ => return Err("a route has no such option".to_owned()),
         }
         Ok(())
     }
+}
+
+/// Returns the count of `COUNT/PERIOD`, and the time between two requests.
+fn parse_rate(text: &str) -> Option<(u32, Duration)> {
+    let (count, period) = text.split_once('/')?;
+    let period = parse_duration(period).or_else(|| parse_duration(&format!("1{period}")))?;
+    let count = count.parse().ok()?;
+    Some((count, period.checked_div(count)?))
 }
 
 impl FromStr for RouteTls {

@@ -92,12 +92,20 @@ fn redact_container(container: &mut ContainerSpec) {
 
 fn redact_routes(routes: &mut [HttpRoute]) {
     hide(routes.iter_mut().flat_map(|route| &mut route.basic_auth_users));
+    hide(
+        routes
+            .iter_mut()
+            .flat_map(|route| route.options.request_headers.values_mut()),
+    );
 }
 
 /// Hides Traefik's lists of users, and the settings of a volume plugin.
 fn redact_labels(labels: &mut Labels) {
-    let is_secret =
-        |key: &str| key.to_ascii_lowercase().ends_with("auth.users") || key == "shoal.plugin.settings";
+    let is_secret = |key: &str| {
+        key.to_ascii_lowercase().ends_with("auth.users")
+            || key.to_ascii_lowercase().contains(".customrequestheaders.")
+            || key == "shoal.plugin.settings"
+    };
     hide(
         labels
             .iter_mut()

@@ -5,8 +5,8 @@ use crate::{
     constraint::Constraint,
     limits::encoded_bytes,
     model::{
-        Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, NetworkProbe, PortSource,
-        RoutingSettings, ServiceSpec,
+        ANY_HOST, Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, NetworkProbe, PathMatch,
+        PortSource, RoutingSettings, ServiceSpec,
     },
     routes::{MAX_ROUTES, dashboard_route},
     syntax::route::{HttpUrl, is_host_name, is_request_target, parse_htpasswd},
@@ -53,6 +53,7 @@ pub(super) fn service(errors: &mut FieldErrors, spec: &ServiceSpec) {
         let field = format!("routing.routes[{n}]");
         route(errors, &field, it);
         authentication(errors, &field, it);
+        super::route_options::of_route(errors, &field, it);
     }
     if let Some(it) = &spec.routing.canary {
         canary(errors, spec, it);
@@ -111,6 +112,7 @@ pub(super) fn settings(errors: &mut FieldErrors, settings: &RoutingSettings) {
             format!("{:.64?}", settings.acme),
         );
     }
+    super::route_options::of_cluster(errors, &settings.options);
     let root = &settings.acme_root;
     if !root.is_empty() && (!root.contains("-----BEGIN CERTIFICATE-----") || root.contains("PRIVATE KEY")) {
         errors.invalid(
@@ -142,22 +144,21 @@ pub(super) fn dashboard_host(errors: &mut FieldErrors, host: &str) {
 fn route(errors: &mut FieldErrors, field: &str, route: &HttpRoute) {
     let HttpRoute { host, path, .. } = route;
     let domain = host.strip_prefix("*.");
-    if !is_host_name(domain.unwrap_or(host)) || *host != host.to_ascii_lowercase() {
+    if !(is_host_name(domain.unwrap_or(host)) || host == ANY_HOST) || *host != host.to_ascii_lowercase() {
         errors.expected(
             field,
-            "a host name in lower-case ASCII (punycode), or *.DOMAIN",
+            "a host name in lower-case ASCII (punycode), *.DOMAIN or *",
             format!("{host:.64?}"),
-        );
-    } else if domain.is_some() && route.uses_acme() {
-        errors.invalid(
-            field,
-            "a wildcard certificate cannot be ordered: set tls to secret:NAME or off",
         );
     }
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~@+".contains(&byte);
     let is_segment = |it: &str| !matches!(it, "" | "." | "..") && it.bytes().all(is_allowed);
-    if !path.is_empty()
-        && !path
+    let segments = path
+        .strip_suffix('/')
+        .filter(|_| route.options.matching != PathMatch::Segments)
+        .unwrap_or(path);
+    if !segments.is_empty()
+        && !segments
             .strip_prefix('/')
             .is_some_and(|rest| rest.split('/').all(is_segment))
     {
@@ -214,17 +215,7 @@ fn authentication(errors: &mut FieldErrors, field: &str, route: &HttpRoute) {
         _ => {}
     }
     for name in &route.auth_headers {
-        let is_framing = [
-            "connection",
-            "content-length",
-            "host",
-            "te",
-            "transfer-encoding",
-            "upgrade",
-        ]
-        .iter()
-        .any(|it| name.eq_ignore_ascii_case(it));
-        if is_framing || !is_host_name(name) {
+        if !super::route_options::is_settable(name) || name.eq_ignore_ascii_case("host") {
             errors.expected(
                 field,
                 "a header such as Remote-User in auth_headers",

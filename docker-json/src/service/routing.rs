@@ -33,11 +33,17 @@ pub(super) fn add(spec: &ServiceSpec, mut object: Value) -> Value {
 }
 
 fn route(route: &HttpRoute) -> Value {
+    let options = &route.options;
+    let protocol = match route.protocol {
+        RouteProtocol::Http1 => None,
+        RouteProtocol::H2c => Some("h2c"),
+        RouteProtocol::Https => Some("https"),
+    };
     omit_empty(json!({
         "Host": route.host,
         "Path": route.path,
         "Port": route.port,
-        "Protocol": (route.protocol == RouteProtocol::H2c).then_some("h2c"),
+        "Protocol": protocol,
         "StripPath": route.strip_path,
         "Sticky": route.sticky,
         "TLS": route.tls.to_string(),
@@ -47,5 +53,13 @@ fn route(route: &HttpRoute) -> Value {
         "ForwardAuth": route.forward_auth,
         "AuthHeaders": route.auth_headers,
         "Timeout": route.timeout.map(nanos),
+        "PathMatch": (options.matching != Default::default()).then_some(options.matching),
+        "RequestHeaders": options.request_headers,
+        "ResponseHeaders": options.response_headers,
+        "Allow": options.allow,
+        "Compress": options.compress,
+        "RateInterval": options.rate_interval.map(nanos),
+        "RateBurst": options.rate_burst,
+        "MaxBody": options.max_body.map(|it| it.0),
     }))
 }

@@ -80,6 +80,10 @@ kinds! {
                 RoutingChange::SetAccount(_)
                 | RoutingChange::Order { .. }
                 | RoutingChange::Retry { .. }
+                | RoutingChange::Renew { .. }
+                | RoutingChange::Address { .. }
+                | RoutingChange::RunHook(_)
+                | RoutingChange::EndHook(_)
                 | RoutingChange::RemoveObsoleteCertificates,
             ) => "it affects no task",
     }

@@ -1,23 +1,22 @@
-//! Obtains one certificate with the HTTP-01 challenge, which every node's proxy can answer.
+//! Obtains one certificate with the HTTP-01 challenge, which every node's proxy can answer, or with DNS-01.
 
 use super::{
+    account,
+    dns::{self, TxtRecord},
     inspect::{from_unix, inspect},
-    transport::Transport,
+    transport::Unavailable,
 };
-use crate::{
-    backup::blocking,
-    driver::{DriverHandle, WriteError},
-};
+use crate::driver::{DriverHandle, WriteError};
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, Identifier,
-    NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use shoal_core::{
     certificates::OrderReport,
     error_chain,
-    model::{AcmeAccount, AcmeOrder, HostCertificate, RoutingSettings, SecretText},
+    model::{AcmeOrder, HostCertificate, RoutingSettings, SecretText},
     request::{Request, RoutingChange},
 };
 use std::{sync::Arc, time::Duration};
@@ -31,7 +30,9 @@ use tower::BoxError;
 const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
-const JOB_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Covers both rounds of polling, two runs of a hook and the longest delay for DNS.
+const JOB_TIMEOUT: Duration = Duration::from_secs(3000);
 
 /// The pause after a result that could not be stored. The order would otherwise be repeated at once.
 const UNRECORDED_PAUSE: Duration = Duration::from_secs(60);
@@ -64,8 +65,9 @@ impl Issuer {
         }
     }
 
-    /// Orders a certificate if one is due, and otherwise asks when it will be. Returns the host.
-    pub(super) async fn run(&self, host: String, is_due: bool) -> String {
+    /// Orders a certificate if one is due, and otherwise asks when it will be. Returns the host, and when the server
+    /// wants to be asked again.
+    pub(super) async fn run(&self, host: String, is_due: bool) -> (String, Option<Duration>) {
         let settings = self
             .handle
             .view()
@@ -84,15 +86,11 @@ impl Issuer {
             settings,
             stored,
         };
-        let report = match is_due {
-            true => match timeout(JOB_TIMEOUT, Box::pin(job.obtain()))
+        let (report, pause) = match is_due {
+            true => (Some(Box::pin(job.attempt()).await), None),
+            false => Box::pin(job.advice())
                 .await
-                .unwrap_or_else(|it| Err(it.into()))
-            {
-                Ok(report) => Some(report),
-                Err(error) => Some(self.failure(&host, error).await),
-            },
-            false => Box::pin(job.advice()).await,
+                .map_or((None, None), |(report, pause)| (report, Some(pause))),
         };
         if let Some(report) = report
             && let Err(error) = job.record(report).await
@@ -100,7 +98,7 @@ impl Issuer {
             tracing::warn!(host, %error, "cannot store the result of an order");
             sleep(UNRECORDED_PAUSE).await;
         }
-        host
+        (host, pause)
     }
 
     pub(super) async fn propose(&self, change: RoutingChange) -> Result<(), WriteError> {
@@ -109,39 +107,73 @@ impl Issuer {
             .await
             .map(drop)
     }
-
-    async fn failure(&self, host: &str, error: BoxError) -> OrderReport {
-        let (error, resumable) = match error.downcast_ref() {
-            Some(Error::Api(problem)) => {
-                let is = |kind| problem.r#type.as_ref().is_some_and(|it| it.ends_with(kind));
-                if is(":accountDoesNotExist") {
-                    drop(self.propose(RoutingChange::SetAccount(None)).await);
-                }
-                let is_temporary = is(":badNonce") || is(":rateLimited") || problem.status == Some(503);
-                (
-                    problem.detail.clone().unwrap_or_else(|| problem.to_string()),
-                    is_temporary,
-                )
-            }
-            _ => (error_chain(&*error), !error.is::<Invalid>()),
-        };
-        tracing::warn!(host, error, "cannot obtain a certificate");
-        OrderReport::Failed { error, resumable }
-    }
 }
 
 impl Job<'_> {
-    async fn obtain(&self) -> Result<OrderReport, BoxError> {
-        let account = self.account().await?;
-        let (mut order, key) = match self.stored.as_ref().and_then(|it| it.order.as_ref()) {
-            Some(stored) => (
-                account.order(stored.url.clone()).await?,
-                KeyPair::from_pem(&stored.key.0)?,
+    async fn attempt(&self) -> OrderReport {
+        let mut was_resumed = false;
+        let error = match timeout(JOB_TIMEOUT, self.obtain(&mut was_resumed)).await {
+            Ok(Ok(report)) => return report,
+            Ok(Err(error)) => error,
+            Err(elapsed) => elapsed.into(),
+        };
+        let retry_after = error
+            .downcast_ref()
+            .and_then(unavailable)
+            .and_then(|it| it.retry_after);
+        let (text, may_succeed) = match error.downcast_ref() {
+            Some(it @ Error::Api(problem)) => (
+                problem.detail.clone().unwrap_or_else(|| problem.to_string()),
+                account::is_any(it, &["badNonce", "rateLimited", "orderNotReady"]),
             ),
+            _ => (error_chain(&*error), !error.is::<Invalid>()),
+        };
+        tracing::warn!(host = self.host, error = text, "cannot obtain a certificate");
+        // An order that fails twice may be stuck for good, unless the server asks for patience.
+        OrderReport::Failed {
+            error: text,
+            resumable: may_succeed && (!was_resumed || retry_after.is_some()),
+            retry_after,
+        }
+    }
+
+    /// Returns the stored order, unless it has expired or belongs to a replaced account.
+    async fn resume(&self, account: &Account) -> Result<Option<(Order, KeyPair)>, BoxError> {
+        let Some(stored) = self.stored.as_ref().and_then(|it| it.order.as_ref()) else {
+            return Ok(None);
+        };
+        let mut order = match account.order(stored.url.clone()).await {
+            Err(error)
+                if unavailable(&error).map_or(matches!(error, Error::Api(_)), |it| {
+                    it.status == http::StatusCode::NOT_FOUND
+                }) =>
+            {
+                return Ok(None);
+            }
+            order => order?,
+        };
+        Ok((order.state().status != OrderStatus::Invalid)
+            .then_some((order, KeyPair::from_pem(&stored.key.0)?)))
+    }
+
+    async fn obtain(&self, was_resumed: &mut bool) -> Result<OrderReport, BoxError> {
+        let account = self.account(true).await?;
+        *was_resumed = true;
+        let resumed = self.resume(&account).await?;
+        *was_resumed = resumed.is_some();
+        let (mut order, key) = match resumed {
+            Some(resumed) => resumed,
             None => self.place(&account).await?,
         };
         if order.state().status == OrderStatus::Pending {
-            validate(&mut order).await?;
+            let mut record = None;
+            let result = self.validate(&mut order, &mut record).await;
+            if let Some(record) = record
+                && let Err(error) = record.set(&self.issuer.handle, false).await
+            {
+                tracing::warn!(host = self.host, %error, "cannot remove the record of a challenge");
+            }
+            result?;
         }
         match order.state().status {
             OrderStatus::Invalid => return Err(explain(&account, &order).await),
@@ -164,10 +196,12 @@ impl Job<'_> {
         let names = [Identifier::Dns(self.host.to_owned())];
         // Naming the certificate that is replaced exempts an order from rate limits, if the server accepts that.
         let renewal = match self.current() {
-            Some(current) => account
-                .new_order(&NewOrder::new(&names).replaces(current))
-                .await
-                .ok(),
+            Some(current) => match account.new_order(&NewOrder::new(&names).replaces(current)).await {
+                Err(error) if unavailable(&error).is_some_and(|it| it.retry_after.is_some()) => {
+                    return Err(error.into());
+                }
+                order => order.ok(),
+            },
             None => None,
         };
         let order = match renewal {
@@ -184,20 +218,17 @@ impl Job<'_> {
     }
 
     /// Asks for the server's renewal window (ARI). Returns a time in it, unless the planned one is.
-    async fn advice(&self) -> Option<OrderReport> {
-        let current = self.current()?;
-        let window = self
-            .account()
-            .await
-            .ok()?
-            .renewal_info(&current)
-            .await
-            .ok()?
-            .0
-            .suggested_window;
+    async fn advice(&self) -> Option<(Option<OrderReport>, Duration)> {
+        let account = self.account(false).await.ok()?;
+        let (info, pause) = account.renewal_info(&self.current()?).await.ok()?;
+        let window = info.suggested_window;
         let (start, end) = (window.start.unix_timestamp(), window.end.unix_timestamp());
         let is_within = (from_unix(start)..=from_unix(end)).contains(&self.stored.as_ref()?.next_attempt);
-        (start < end && !is_within).then(|| OrderReport::Advised(from_unix(rand::random_range(start..end))))
+        Some((
+            (start < end && !is_within)
+                .then(|| OrderReport::Advised(from_unix(rand::random_range(start..end)))),
+            pause,
+        ))
     }
 
     fn current(&self) -> Option<CertificateIdentifier<'static>> {
@@ -207,63 +238,60 @@ impl Job<'_> {
     }
 
     /// Returns the cluster's account, after creating it or changing its contact if necessary.
-    async fn account(&self) -> Result<Account, BoxError> {
+    async fn account(&self, verifies: bool) -> Result<Account, BoxError> {
         let _guard = self.issuer.account.lock().await;
-        let RoutingSettings {
-            acme: directory,
-            acme_root,
-            acme_email: email,
-            ..
-        } = self.settings.clone();
-        let builder =
-            Account::builder_with_http(Box::new(blocking(move || Transport::new(&acme_root)).await?));
-        let address = format!("mailto:{email}");
-        let contact = if email.is_empty() {
-            vec![]
-        } else {
-            vec![address.as_str()]
-        };
-        let stored = self
-            .issuer
-            .handle
-            .view()
+        let view = self.issuer.handle.view();
+        let (account, record) = Box::pin(account::open(&view, &self.settings, verifies)).await?;
+        if view
             .cluster()
-            .and_then(|it| it.status.acme_account.clone());
-        let (account, key) = match stored.filter(|it| it.directory == directory) {
-            Some(stored) => {
-                let account = builder
-                    .from_parts(stored.url, hex::decode(&stored.key.0)?.into(), stored.directory)
-                    .await?;
-                if stored.email == email {
-                    return Ok(account);
-                }
-                account.update_contacts(&contact).await?;
-                (account, stored.key)
-            }
-            None => {
-                let new = NewAccount {
-                    contact: &contact,
-                    terms_of_service_agreed: true,
-                    only_return_existing: false,
-                };
-                let (account, credentials) = builder.create(&new, directory.clone(), None).await?;
-                (
-                    account,
-                    SecretText(hex::encode(credentials.private_key().secret_pkcs8_der())),
-                )
-            }
-        };
-        let (url, thumbprint) = (account.id().to_owned(), account.key_thumbprint().to_owned());
-        self.issuer
-            .propose(RoutingChange::SetAccount(Some(AcmeAccount {
-                directory,
-                email,
-                url,
-                key,
-                thumbprint,
-            })))
-            .await?;
+            .is_some_and(|it| it.status.acme_account.as_ref() != Some(&record))
+        {
+            self.issuer
+                .propose(RoutingChange::SetAccount(Some(record)))
+                .await?;
+        }
         Ok(account)
+    }
+
+    /// Has the server check the challenge, and waits until the order is ready or invalid. `added` receives the DNS record.
+    async fn validate<'a>(
+        &'a self,
+        order: &mut Order,
+        added: &mut Option<TxtRecord<'a>>,
+    ) -> Result<(), BoxError> {
+        let (options, host) = (&self.settings.options, self.host);
+        let (zone, mut authorizations) = (options.zone_of(host), order.authorizations());
+        while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+            let mut challenge = match zone {
+                Some(_) => authorization
+                    .challenge(ChallengeType::Dns01)
+                    .ok_or(Invalid("the server offers no DNS-01 challenge")),
+                None => authorization
+                    .challenge(ChallengeType::Http01)
+                    .ok_or(Invalid("the server offers no HTTP-01 challenge")),
+            }?;
+            if let Some(zone) = zone {
+                let record = TxtRecord {
+                    options,
+                    zone,
+                    host,
+                    value: challenge.key_authorization().dns_value(),
+                };
+                record.set(&self.issuer.handle, true).await?;
+                *added = Some(record);
+            }
+            if challenge.status == ChallengeStatus::Pending {
+                sleep(zone.map_or(PROPAGATION_DELAY, |_| {
+                    options.dns_delay.unwrap_or(dns::DEFAULT_DELAY)
+                }))
+                .await;
+                challenge.set_ready().await?;
+            }
+        }
+        Ok(order.poll_ready(&POLLING).await.map(drop)?)
     }
 
     async fn record(&self, report: OrderReport) -> Result<(), WriteError> {
@@ -278,21 +306,11 @@ impl Job<'_> {
     }
 }
 
-/// Asks the server to fetch the challenges, and waits until the order is ready or invalid.
-async fn validate(order: &mut Order) -> Result<(), BoxError> {
-    sleep(PROPAGATION_DELAY).await;
-    let mut authorizations = order.authorizations();
-    while let Some(mut authorization) = authorizations.next().await.transpose()? {
-        if authorization.status == AuthorizationStatus::Pending {
-            let mut challenge = authorization
-                .challenge(ChallengeType::Http01)
-                .ok_or(Invalid("the server offers no HTTP-01 challenge"))?;
-            if challenge.status == ChallengeStatus::Pending {
-                challenge.set_ready().await?;
-            }
-        }
+fn unavailable(error: &Error) -> Option<&Unavailable> {
+    match error {
+        Error::Other(cause) => cause.downcast_ref(),
+        _ => None,
     }
-    Ok(order.poll_ready(&POLLING).await.map(drop)?)
 }
 
 /// Returns the reason why an order is invalid. Let's Encrypt states it only in the challenge.

@@ -13,6 +13,7 @@ use crate::{
     problems::ProblemsService,
     resolver::ImageResolver,
     services::{
+        addresses::AddressesService,
         alerts::AlertsService,
         automation::AutomationService,
         ca::CaService,
@@ -42,11 +43,12 @@ use shoal_api::{
         backups_server::BackupsServer, ca_server::CaServer, cluster_backups_server::ClusterBackupsServer,
         containers_server::ContainersServer, control_server::ControlServer,
         dashboard_server::DashboardServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
-        host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
-        members_server::MembersServer, needs_server::NeedsServer, node_changes_server::NodeChangesServer,
-        payloads_server::PayloadsServer, problems_server::ProblemsServer, raft_server::RaftServer,
-        routing_server::RoutingServer, streams_server::StreamsServer, usage_server::UsageServer,
-        users_server::UsersServer, volumes_server::VolumesServer, watch_server::WatchServer,
+        floating_addresses_server::FloatingAddressesServer, host_paths_server::HostPathsServer,
+        images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
+        needs_server::NeedsServer, node_changes_server::NodeChangesServer, payloads_server::PayloadsServer,
+        problems_server::ProblemsServer, raft_server::RaftServer, routing_server::RoutingServer,
+        streams_server::StreamsServer, usage_server::UsageServer, users_server::UsersServer,
+        volumes_server::VolumesServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -145,6 +147,10 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(NodeChangesServer::new(changes)))
         .add_service(bounded!(ProblemsServer::new(ProblemsService(handle()))))
         .add_service(bounded!(AlertsServer::new(AlertsService(handle()))))
+        .add_service(bounded!(FloatingAddressesServer::new(AddressesService::new(
+            handle(),
+            components.nodes.clone()
+        ))))
         .add_service(bounded!(NeedsServer::new(needs)))
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))

@@ -307,6 +307,7 @@ async fn every_leader_task_recovers_from_a_panic() {
     );
     let metrics = handle.metrics();
     let names = [
+        "addresses",
         "alerts",
         "autoscaler",
         "certificates",

@@ -330,8 +330,8 @@ impl Session {
             return;
         };
         let same = |last: &Membership| {
-            (last.role, &last.managers, last.serves_dashboard)
-                == (now.role, &now.managers, now.serves_dashboard)
+            (last.role, &last.managers, last.serves_dashboard, &last.addresses)
+                == (now.role, &now.managers, now.serves_dashboard, &now.addresses)
         };
         if !self.last_membership.as_ref().is_some_and(same) {
             self.last_membership = Some(now.clone());

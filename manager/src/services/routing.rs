@@ -87,6 +87,21 @@ impl Routing for RoutingService {
         Ok(Response::new(v1::RetryOrdersResponse {}))
     }
 
+    async fn renew_certificate(
+        &self,
+        request: Request<v1::RetryOrdersRequest>,
+    ) -> RpcResult<v1::RetryOrdersResponse> {
+        let v1::RetryOrdersRequest { host, request_id } = request.into_inner();
+        self.propose(
+            RoutingChange::Renew {
+                host: host.unwrap_or_default(),
+            },
+            &request_id,
+        )
+        .await?;
+        Ok(Response::new(v1::RetryOrdersResponse {}))
+    }
+
     async fn promote(&self, request: Request<v1::PromoteRequest>) -> RpcResult<v1::PromoteResponse> {
         let scope = CallScope::of(&request);
         let v1::PromoteRequest {

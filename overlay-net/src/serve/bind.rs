@@ -33,7 +33,7 @@ pub(super) fn bind_port(key: &PortKey) -> io::Result<Vec<OwnedFd>> {
     };
     let mut held = Vec::new();
     for address in addresses {
-        match bind(key.protocol, SocketAddr::new(address, key.port)) {
+        match bind(key.protocol, SocketAddr::new(address, key.port), false) {
             Ok(socket) => held.push(socket),
             // The host has no IPv6.
             Err(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL)
@@ -50,7 +50,7 @@ pub(super) fn bind_port(key: &PortKey) -> io::Result<Vec<OwnedFd>> {
     Ok(held)
 }
 
-fn bind(protocol: Protocol, address: SocketAddr) -> Result<OwnedFd, Errno> {
+pub(super) fn bind(protocol: Protocol, address: SocketAddr, may_be_absent: bool) -> Result<OwnedFd, Errno> {
     let family = match address {
         SocketAddr::V4(_) => AddressFamily::INET,
         SocketAddr::V6(_) => AddressFamily::INET6,
@@ -68,6 +68,9 @@ fn bind(protocol: Protocol, address: SocketAddr) -> Result<OwnedFd, Errno> {
     if protocol == Protocol::Tcp {
         // Do not wait for old connections in TIME_WAIT.
         set_socket_reuseaddr(&socket, true)?;
+    }
+    if may_be_absent {
+        rustix::net::sockopt::set_ip_freebind(&socket, true)?;
     }
     rustix::net::bind(&socket, &address)?;
     if protocol == Protocol::Tcp {

@@ -34,6 +34,8 @@ pub(super) struct Ports {
     bound: BTreeMap<PortKey, BoundPort>,
     taken: BTreeMap<PortKey, String>,
     attempts: u32,
+    /// The addresses that can be bound although the host may not have them.
+    pub(super) floating: BTreeSet<IpAddr>,
     /// Sockets received from the previous process. The next update keeps those of the ports that it lists.
     adopted: BTreeMap<PortKey, Vec<OwnedFd>>,
     limits: Limits,
@@ -106,6 +108,7 @@ impl Ports {
             bound: BTreeMap::new(),
             taken: BTreeMap::new(),
             attempts: 0,
+            floating: BTreeSet::new(),
             adopted: BTreeMap::new(),
             limits: Limits { all, stop },
         }
@@ -225,7 +228,12 @@ impl Ports {
     fn try_bind(&mut self, key: PortKey) {
         let sockets = match self.adopted.remove(&key) {
             Some(adopted) => Ok(adopted),
-            None => bind_port(&key),
+            None => match key.address.filter(|it| self.floating.contains(it)) {
+                Some(address) => super::bind::bind(key.protocol, (address, key.port).into(), true)
+                    .map(|it| vec![it])
+                    .map_err(Into::into),
+                None => bind_port(&key),
+            },
         };
         let backends = self.wanted.get(&key).cloned().unwrap_or_default();
         match sockets.and_then(|sockets| serve(&key, sockets, &backends, &self.limits)) {

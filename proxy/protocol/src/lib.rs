@@ -11,13 +11,13 @@ pub use process::{Listeners, ProxyPaths, ProxyProcess};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_core::{
     dispatcher::TableCanary,
-    model::{HttpRoute, ServiceId, Slot, Timestamp},
-    routes::ProxyConfig,
+    model::{HttpRoute, RouteProtocol, ServiceId, Slot, Timestamp},
+    routes::{MovedPort, ProxyConfig},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 use tokio::{
@@ -59,11 +59,24 @@ pub struct RoutedTask {
     pub slot: Slot,
     /// A draining task finishes its requests but receives no new ones.
     pub draining: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moved_ports: Vec<MovedPort>,
+}
+
+impl RoutedTask {
+    /// Returns where this task serves the routes that lead to `port` with `protocol`.
+    pub fn target(&self, port: u16, protocol: RouteProtocol) -> (SocketAddr, RouteProtocol) {
+        let moved = self.moved_ports.iter().find(|it| it.port == port);
+        let (port, protocol) = moved.map_or((port, protocol), |it| (it.old_port, it.old_protocol));
+        (SocketAddr::new(self.address, port), protocol)
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
+    /// Whether the proxy has its configuration and accepts connections.
+    pub is_serving: bool,
     pub canaries: Vec<CanaryCount>,
     /// Names the tasks that keep refusing connections.
     pub problems: Vec<String>,

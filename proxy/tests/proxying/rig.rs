@@ -105,6 +105,10 @@ impl Rig {
         active.context("no process")
     }
 
+    pub(crate) fn https_port(&self) -> Result<u16> {
+        Ok(self.listeners.0[1].local_addr()?.port())
+    }
+
     /// Opens a connection and writes `text`, with CRLF for each newline.
     pub(crate) fn send(&self, text: &str) -> Result<TcpStream> {
         let mut stream = TcpStream::connect(self.listeners.0[0].local_addr()?)?;
@@ -160,6 +164,7 @@ pub(crate) fn task(number: u8, slot: u32) -> RoutedTask {
         address: [127, 0, 0, number].into(),
         slot: Slot::Replica(slot),
         draining: false,
+        moved_ports: Vec::new(),
     }
 }
 

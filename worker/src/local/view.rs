@@ -1,15 +1,28 @@
 //! The state of a running worker, as the local service and the daemon read it.
 
-use super::NodeFacts;
 use crate::board::Board;
 use crate::network::{BuildNetwork, NetworkAdmin, NetworkHub};
 use crate::pauses::PausedContainers;
 use crate::session::Contact;
 use crate::storage::Storage;
-use shoal_core::model::{NodeDescription, NodeProblem};
+use shoal_core::model::{NodeDescription, NodeProblem, Role};
 use shoal_overlay_net::NetStatus;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
+
+/// Information about the node, for `info`.
+#[derive(Clone, Debug)]
+pub struct NodeFacts {
+    pub node_id: String,
+    pub cluster_id: String,
+    /// The node's role, which can change while the worker runs.
+    pub role: watch::Receiver<Role>,
+    pub version: String,
+    pub state_dir: PathBuf,
+    pub run_dir: PathBuf,
+    pub data_program: shoal_data_protocol::DataProgram,
+}
 
 /// The parts of a running worker that the local service uses.
 #[derive(Clone, Debug)]

@@ -105,12 +105,14 @@ impl ManagerLink {
                     dashboard_host,
                     serves_dashboard,
                     omits_routes,
+                    ordering,
                 })) => {
                     let serving = |settings| {
                         ProxyRole::Serving(Arc::new(ProxyConfig {
                             settings,
                             thumbprint,
                             credentials: credentials.clone(),
+                            ordering: ordering.map(|it| it.values),
                             dashboard_host,
                             serves_dashboard,
                             omits_routes,

@@ -182,6 +182,10 @@ impl ValueGen {
                 }),
                 acme_account: self.maybe(Self::acme_account),
                 alerts: self.map(Self::alert_receiver),
+                addresses: self
+                    .list(|d| (d.address(), d.floating_address()))
+                    .into_iter()
+                    .collect(),
             },
         }
     }

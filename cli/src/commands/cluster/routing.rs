@@ -4,8 +4,8 @@ use crate::input::read_text;
 use anyhow::{Context, Result};
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use shoal_core::model::RoutingSettings;
-use std::{net::IpAddr, path::PathBuf};
+use shoal_core::model::{RoutingOptions, RoutingSettings, parse_subnet};
+use std::{path::PathBuf, time::Duration};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct RoutingArgs {
@@ -33,6 +33,33 @@ pub(super) struct RoutingArgs {
     /// Log each routed request on the node that receives it
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
     access_log: Option<bool>,
+    /// Addresses or subnets of load balancers that send the PROXY protocol, or `none`
+    #[arg(long, value_name = "SUBNETS", value_delimiter = ',', group = "change")]
+    proxy_protocol: Option<Vec<String>>,
+    /// Path that every node's proxy answers with 200, for load balancers, or `none`
+    #[arg(long, value_name = "PATH", group = "change")]
+    route_health_path: Option<String>,
+    /// Key id of an external account binding, or `none`
+    #[arg(long, value_name = "ID", group = "change")]
+    acme_eab_id: Option<String>,
+    /// Secret with that binding's key
+    #[arg(long, value_name = "SECRET", group = "change")]
+    acme_eab_key: Option<String>,
+    /// Zones whose hosts and wildcards are validated with DNS-01, or `none`
+    #[arg(long, value_name = "ZONES", value_delimiter = ',', group = "change")]
+    acme_dns_zones: Option<Vec<String>>,
+    /// DNS server that accepts updates of these zones (RFC 2136)
+    #[arg(long, value_name = "HOST:PORT", group = "change")]
+    acme_dns_server: Option<String>,
+    /// Secret with the TSIG key for that server: ALGORITHM:NAME:BASE64
+    #[arg(long, value_name = "SECRET", group = "change")]
+    acme_dns_key: Option<String>,
+    /// Job that adds and removes the records instead
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["acme_dns_server", "acme_dns_key"], group = "change")]
+    acme_dns_hook: Option<String>,
+    /// Time for a record to reach all of the zone's servers (default 30s)
+    #[arg(long, value_name = "DURATION", value_parser = crate::units::parse_duration, group = "change")]
+    acme_dns_delay: Option<Duration>,
 }
 
 impl RoutingArgs {
@@ -46,6 +73,7 @@ impl RoutingArgs {
             };
             if url != settings.acme {
                 (settings.acme, settings.acme_root) = (url.to_owned(), String::new());
+                (settings.options.eab_id, settings.options.eab_key) = Default::default();
             }
         }
         if let Some(path) = &self.acme_root {
@@ -56,18 +84,61 @@ impl RoutingArgs {
             settings.nodes = constraints.iter().filter(|it| *it != "all").cloned().collect();
         }
         if let Some(subnets) = &self.trusted_proxies {
-            settings.trusted_proxies = subnets
-                .iter()
-                .filter(|it| *it != "none")
-                .map(|it| parse_subnet(it.trim()))
-                .collect::<Result<_>>()?;
+            settings.trusted_proxies = parse_subnets("--trusted-proxies", subnets)?;
         }
         settings.acme_email = self.acme_email.clone().unwrap_or(settings.acme_email);
         settings.http_port = self.http_port.unwrap_or(settings.http_port);
         settings.https_port = self.https_port.unwrap_or(settings.https_port);
         settings.access_log = self.access_log.unwrap_or(settings.access_log);
+        self.apply_options(&mut settings.options)?;
         Ok(settings)
     }
+
+    fn apply_options(&self, options: &mut RoutingOptions) -> Result<()> {
+        if let Some(subnets) = &self.proxy_protocol {
+            options.proxy_protocol = parse_subnets("--proxy-protocol", subnets)?;
+        }
+        if let Some(zones) = &self.acme_dns_zones {
+            options.dns_zones = zones
+                .iter()
+                .filter(|it| *it != "none")
+                .map(|it| it.trim().trim_end_matches('.').to_ascii_lowercase())
+                .collect();
+        }
+        // Drop the settings that the flags replace.
+        if options.dns_zones.is_empty() || self.acme_dns_hook.is_some() {
+            (options.dns_server, options.dns_key) = Default::default();
+        }
+        if options.dns_zones.is_empty() || self.acme_dns_server.is_some() {
+            options.dns_hook.clear();
+        }
+        if self.acme_eab_id.is_some() {
+            options.eab_key.clear();
+        }
+        for (flag, setting) in [
+            (&self.route_health_path, &mut options.health_path),
+            (&self.acme_eab_id, &mut options.eab_id),
+            (&self.acme_eab_key, &mut options.eab_key),
+            (&self.acme_dns_server, &mut options.dns_server),
+            (&self.acme_dns_key, &mut options.dns_key),
+            (&self.acme_dns_hook, &mut options.dns_hook),
+        ] {
+            match flag.as_deref() {
+                Some("none") => setting.clear(),
+                Some(value) => value.clone_into(setting),
+                None => {}
+            }
+        }
+        options.dns_delay = self.acme_dns_delay.or(options.dns_delay);
+        Ok(())
+    }
+}
+
+/// Returns whether a leader of an older release has dropped some of the settings.
+pub(super) fn is_ignored(sent: &RoutingSettings, stored: Option<&shoal_api::v1::RoutingSettings>) -> bool {
+    stored.map_or(*sent != RoutingSettings::default(), |it| {
+        it.options.is_none() && sent.options != RoutingOptions::default()
+    })
 }
 
 /// Returns the rows of the settings that differ from the defaults.
@@ -83,6 +154,15 @@ pub(super) fn rows(settings: &RoutingSettings) -> impl Iterator<Item = (&'static
             ("Access log", it.access_log.to_string()),
             ("ACME server", it.acme.clone()),
             ("ACME contact", it.acme_email.clone()),
+            ("ACME binding", it.options.eab_id.clone()),
+            ("DNS-01 zones", it.options.dns_zones.join(", ")),
+            ("DNS-01 server", it.options.dns_server.clone()),
+            ("DNS-01 hook", it.options.dns_hook.clone()),
+            ("Route health path", it.options.health_path.clone()),
+            (
+                "PROXY protocol",
+                Vec::from_iter(it.options.proxy_protocol.iter().map(IpNet::to_string)).join(", "),
+            ),
         ]
     };
     let defaults = all(&RoutingSettings::default());
@@ -92,17 +172,22 @@ pub(super) fn rows(settings: &RoutingSettings) -> impl Iterator<Item = (&'static
 }
 
 pub(super) fn json(settings: &RoutingSettings) -> Value {
+    let options = &settings.options;
     json!({
         "HTTPPort": settings.http_port, "HTTPSPort": settings.https_port, "Nodes": settings.nodes,
         "TrustedProxies": settings.trusted_proxies, "AccessLog": settings.access_log,
         "ACMEServer": settings.acme, "ACMEEmail": settings.acme_email,
+        "ProxyProtocol": options.proxy_protocol, "HealthPath": options.health_path,
+        "EABKeyID": options.eab_id, "EABKey": options.eab_key, "DNSZones": options.dns_zones,
+        "DNSServer": options.dns_server, "DNSKey": options.dns_key, "DNSHook": options.dns_hook,
+        "DNSDelay": options.dns_delay.map(|it| it.as_nanos()),
     })
 }
 
-fn parse_subnet(text: &str) -> Result<IpNet> {
-    let subnet = text
-        .parse()
-        .ok()
-        .or_else(|| text.parse::<IpAddr>().ok().map(Into::into));
-    subnet.with_context(|| format!("--trusted-proxies: expected an address or a subnet, found {text:?}"))
+fn parse_subnets(flag: &str, texts: &[String]) -> Result<Vec<IpNet>> {
+    texts
+        .iter()
+        .filter(|it| *it != "none")
+        .map(|it| parse_subnet(it.trim()).map_err(|error| anyhow::anyhow!("{flag}: {error}")))
+        .collect()
 }

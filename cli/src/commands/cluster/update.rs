@@ -54,7 +54,7 @@ pub(super) async fn fetch_cluster(connection: &Connection) -> Result<v1::Cluster
 }
 
 async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
-    let mut changed_routing = false;
+    let mut sent_routing = RoutingSettings::default();
     let dashboard_host = args
         .dashboard_host
         .as_deref()
@@ -69,12 +69,16 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         spec.backup = args.backup.apply(spec.backup)?;
         let routing = args.routing.apply(
             spec.routing
+                .take()
                 .map(TryInto::try_into)
                 .transpose()?
                 .unwrap_or_default(),
         )?;
-        changed_routing = routing != RoutingSettings::default();
-        spec.routing = Some(routing.into());
+        sent_routing = routing.clone();
+        spec.routing
+            .insert(routing.into())
+            .options
+            .get_or_insert_default();
         let request = v1::UpdateClusterRequest {
             version: cluster.meta.unwrap_or_default().version,
             spec: Some(spec),
@@ -93,7 +97,8 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
     if let Some(flag) = args
         .settings
         .ignored_flag(&stored)
-        .or((changed_routing && stored.routing.is_none()).then_some("the settings for routes"))
+        .or(super::routing::is_ignored(&sent_routing, stored.routing.as_ref())
+            .then_some("the settings for routes"))
         .or(dashboard_host
             .filter(|host| *host != stored.dashboard_host())
             .map(|_| "--dashboard-host"))

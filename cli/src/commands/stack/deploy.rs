@@ -27,7 +27,7 @@ use crate::{
 use anyhow::{Context, Result};
 use shoal_api::v1::{self, StackAction};
 use shoal_compose::Loaded;
-use shoal_core::model::{StackSpec, is_project_image};
+use shoal_core::model::{ServiceSpec, StackSpec, is_project_image};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DeployArgs {
@@ -64,17 +64,58 @@ pub(crate) struct DeployArgs {
     stack: Option<String>,
 }
 
-pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
+/// Marks the services that were deployed with `--traefik-labels`.
+const TRAEFIK_LABEL: &str = "shoal.traefik-labels";
+
+/// Loads the stack, translating Traefik's labels if the running stack was deployed so.
+async fn load(client: &Client, args: &DeployArgs) -> Result<(Connection, Loaded, StackSpec)> {
     let name = StackName {
         explicit: args.stack.as_deref(),
         fallback: None,
     };
-    let mut loaded = args.compose.load(name, false)?;
-    let mut spec = loaded.stack.take().context("the compose file gave no stack")?;
+    let mut files = args.compose.read(name, false)?;
+    let mut loaded = files.load()?;
     if !args.wait.quiet {
         note_line(&format!("Read {}", one_line(&loaded.files_read.join(", "))));
     }
     let connection = client.connect().await?;
+    let has_router = |it: &ServiceSpec| {
+        it.labels
+            .keys()
+            .chain(it.task.container.labels.keys())
+            .any(|key| key.to_ascii_lowercase().starts_with("traefik.http.routers."))
+    };
+    if let Some(spec) = loaded
+        .stack
+        .as_ref()
+        .filter(|_| args.compose.traefik_labels.is_none())
+        && spec.services.values().any(has_router)
+        && spec
+            .services
+            .values()
+            .filter(|it| has_router(it))
+            .all(|it| it.routing.routes.is_empty())
+        && list_services(&connection, String::new())
+            .await?
+            .iter()
+            .any(|it| it.stack == spec.name && it.service.spec.labels.contains_key(TRAEFIK_LABEL))
+    {
+        files.options.traefik_labels = true;
+        loaded = files.load()?;
+    }
+    let mut spec = loaded.stack.take().context("the compose file gave no stack")?;
+    for service in spec
+        .services
+        .values_mut()
+        .filter(|it| files.options.traefik_labels && has_router(it))
+    {
+        service.labels.insert(TRAEFIK_LABEL.to_owned(), "true".to_owned());
+    }
+    Ok((connection, loaded, spec))
+}
+
+pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
+    let (connection, mut loaded, mut spec) = load(client, &args).await?;
     let (binds, seeds) = prepare(&connection, &args, &mut loaded, &mut spec).await?;
     // `--plan` must change nothing, including the credentials stored in the cluster.
     if args.with_registry_auth && !args.plan {

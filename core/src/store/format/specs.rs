@@ -101,6 +101,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         newest(backup.iter().map(policy_format)),
         constraints_format(&routing.nodes),
         since(15, *routing != default.routing),
+        since(super::SITES, routing.options != default.routing.options),
         since(17, !dashboard_host.is_empty()),
     ])
 }
@@ -164,7 +165,7 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         since(5, mode.is_job()),
         since(8, own.is_some()),
         since(15, *routing != RoutingSpec::default()),
-        since(18, !routing.publish_from.is_empty()),
+        since(super::SITES, routing.newest_restriction().is_some()),
         since(16, *automation != AutomationSpec::default()),
         since(NODE_SCOPE, own.as_ref().is_some_and(|own| own.node_scoped)),
     ])

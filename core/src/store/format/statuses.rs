@@ -35,7 +35,7 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
         Object::ClusterVolume(it) => format.volume(Arc::make_mut(it)),
         Object::VolumeOperation(it) => format.operation(Arc::make_mut(it)),
         Object::Network(it) => network(it),
-        Object::HostCertificate(it) => certificate(it),
+        Object::HostCertificate(it) => certificate(format, Arc::make_mut(it)),
         // Only users write these.
         Object::Payload(_) | Object::PayloadVersion(_) | Object::User(_) | Object::BackupStore(_) => {}
     }
@@ -74,6 +74,7 @@ impl Format {
             acme_account,
             incarnations,
             alerts,
+            addresses,
         } = status;
         self.since(BACKUPS, backup);
         self.since(BACKUPS, backup_warnings);
@@ -81,6 +82,7 @@ impl Format {
         self.since(ROUTES, acme_account);
         self.since(DATA_IDENTITIES, incarnations);
         self.since(HEALTH, alerts);
+        self.since(super::SITES, addresses);
         self.backup_status(backup);
     }
 
@@ -366,8 +368,7 @@ fn network(network: &Network) {
     } = status;
 }
 
-/// Lists the fields of a certificate, none of which needs reducing.
-fn certificate(certificate: &HostCertificate) {
+fn certificate(format: Format, certificate: &mut HostCertificate) {
     let HostCertificate {
         host: _,
         meta: _,
@@ -377,5 +378,7 @@ fn certificate(certificate: &HostCertificate) {
         next_attempt: _,
         failures: _,
         error: _,
+        issued_by,
     } = certificate;
+    format.since(super::SITES, issued_by);
 }

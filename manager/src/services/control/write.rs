@@ -429,12 +429,17 @@ impl ControlService {
             given.autolock = given.autolock.or(current.autolock);
             given.legacy_admins = given.legacy_admins.or(current.legacy_admins);
             given.external_cas = given.external_cas.take().or(current.external_cas);
+            if let (Some(given), Some(current)) = (&mut given.routing, &current.routing) {
+                given.options = given.options.take().or(current.options.clone());
+            }
             given.routing = given.routing.take().or(current.routing);
             given.dashboard_host = given.dashboard_host.take().or(current.dashboard_host);
             given.backup = given.backup.take().or(current.backup);
             given.backup.take_if(|_| message.remove_backup);
         }
         let spec: ClusterSpec = parse_spec(given)?;
+        crate::acme::check_keys(&self.handle.view(), &spec.routing.options)
+            .map_err(|error| crate::services::invalid(error.to_string()))?;
         let warning = spec
             .backup
             .as_ref()

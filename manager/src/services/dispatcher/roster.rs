@@ -34,6 +34,7 @@ pub(super) fn membership(view: &StoreView, node: &NodeId) -> Option<v1::Membersh
         role: v1::Role::from(role).into(),
         managers,
         serves_dashboard: role == Role::Manager && dashboard_host(view).is_some(),
+        addresses: crate::floating::of_node(view, view.node(node)?),
         position: Some(Position::of(view).into()),
     })
 }

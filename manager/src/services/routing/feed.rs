@@ -105,6 +105,7 @@ fn changes(old: &ProxyConfig, new: Option<&ProxyConfig>) -> Vec<Change> {
         dashboard_host: config.dashboard_host.clone(),
         serves_dashboard: config.serves_dashboard,
         omits_routes: config.omits_routes,
+        ordering: config.ordering.clone().map(|values| v1::StringList { values }),
     });
     credentials
         .chain([Change::Settings(settings.unwrap_or_default())])

@@ -5,7 +5,6 @@ use shoal_core::model::{ServiceId, TaskId};
 use shoal_http_protocol::{RoutedService, RoutedTask};
 use shoal_overlay_net::desired::{GroupId, OrdMap, Published};
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub(crate) type RoutedServices = OrdMap<ServiceId, Arc<RoutedService>>;
@@ -18,7 +17,16 @@ impl Translation {
     /// Returns the ports of a task to which proxies connect.
     pub(crate) fn routed_ports(&self, task: &TaskId) -> BTreeSet<u16> {
         let service = self.service_of(task).and_then(|id| self.routed.get(id));
-        service.map(|service| ports(service)).unwrap_or_default()
+        let moved = self
+            .member(task)
+            .into_iter()
+            .flat_map(|it| &it.endpoint.moved_ports)
+            .map(|it| it.old_port);
+        service
+            .into_iter()
+            .flat_map(|service| ports(service))
+            .chain(moved)
+            .collect()
     }
 
     /// Opens the proxy's ports to this node's containers, which may call a route by its public name. Returns
@@ -50,7 +58,7 @@ impl Translation {
                 } else {
                     &mut targets.backends
                 };
-                set.insert(SocketAddr::new(task.address, port));
+                set.insert(task.target(port, Default::default()).0);
             }
         }
         self.tables.routed.insert(group, Arc::new(targets));
@@ -70,6 +78,7 @@ impl Translation {
                 address,
                 slot: member.endpoint.slot.clone(),
                 draining: member.draining,
+                moved_ports: member.endpoint.moved_ports.clone(),
             })
         });
         Some(RoutedService {

@@ -177,6 +177,11 @@ impl ValueGen {
 
     fn table_endpoint(&mut self) -> TableEndpoint {
         TableEndpoint {
+            moved_ports: self.list(|d| shoal_core::routes::MovedPort {
+                port: 81,
+                old_port: 80,
+                old_protocol: d.route().protocol,
+            }),
             service: self.service_id(),
             slot: Slot::Replica(self.number_u32()),
             node: self.node_id(),

@@ -4,9 +4,10 @@ use super::ValueGen;
 use shoal_core::{
     dispatcher::TableCanary,
     model::{
-        AcmeAccount, AcmeOrder, AlertFormat, AlertReceiver, AlertSpec, CanarySpec, CanaryStatus,
-        HostCertificate, HttpRoute, IssuedCertificate, NetworkProbe, RouteProtocol, RouteTls,
-        RoutingSettings, RoutingSpec, SecretText,
+        AcmeAccount, AcmeOrder, AlertFormat, AlertReceiver, AlertSpec, Bytes, CanarySpec, CanaryStatus,
+        FloatingAddress, FloatingSpec, HostCertificate, HttpRoute, IssuedCertificate, NetworkProbe,
+        PathMatch, RouteOptions, RouteProtocol, RouteTls, RoutingOptions, RoutingSettings, RoutingSpec,
+        SecretText,
     },
 };
 
@@ -33,7 +34,7 @@ impl ValueGen {
             host: self.text(),
             path: self.text(),
             port: self.pick(&[0, 80, u16::MAX]),
-            protocol: self.pick(&[RouteProtocol::Http1, RouteProtocol::H2c]),
+            protocol: self.pick(&[RouteProtocol::Http1, RouteProtocol::H2c, RouteProtocol::Https]),
             strip_path: self.flag(),
             sticky: self.flag(),
             tls: self.pick(&tls.each_ref()).clone(),
@@ -43,6 +44,16 @@ impl ValueGen {
             forward_auth: self.maybe(Self::text),
             auth_headers: self.list(Self::text),
             timeout: self.maybe(Self::duration),
+            options: RouteOptions {
+                matching: self.pick(&[PathMatch::Prefix, PathMatch::Segments, PathMatch::Exact]),
+                request_headers: self.map(Self::text),
+                response_headers: self.map(Self::text),
+                allow: self.list(Self::range),
+                compress: self.flag(),
+                rate_interval: self.maybe(Self::duration),
+                rate_burst: self.maybe(Self::number_u32),
+                max_body: self.maybe(Self::number).map(Bytes),
+            },
         }
     }
 
@@ -56,6 +67,17 @@ impl ValueGen {
             acme: self.text(),
             acme_root: self.text(),
             acme_email: self.text(),
+            options: RoutingOptions {
+                proxy_protocol: self.list(Self::range),
+                health_path: self.text(),
+                eab_id: self.text(),
+                eab_key: self.text(),
+                dns_zones: self.list(Self::text),
+                dns_server: self.text(),
+                dns_key: self.text(),
+                dns_hook: self.text(),
+                dns_delay: self.maybe(Self::duration),
+            },
         }
     }
 
@@ -98,6 +120,7 @@ impl ValueGen {
             }),
             next_attempt: self.wall(),
             failures: self.number_u32(),
+            issued_by: self.text(),
             error: self.text(),
         }
     }
@@ -112,6 +135,20 @@ impl ValueGen {
                 mail_to: self.list(Self::text),
             },
             notified: self.list(Self::text).into_iter().collect(),
+            error: self.text(),
+        }
+    }
+
+    pub(super) fn floating_address(&mut self) -> FloatingAddress {
+        FloatingAddress {
+            spec: FloatingSpec {
+                nodes: self.list(Self::text),
+                interface: self.text(),
+                hook: self.text(),
+            },
+            holder: self.maybe(Self::node_id),
+            generation: self.number(),
+            confirmed: self.flag(),
             error: self.text(),
         }
     }

@@ -141,6 +141,7 @@ fn endpoint(service: u16, number: u16) -> Outcome<TableEndpoint> {
         addresses: addresses(vip_number(service) + number)?,
     };
     Ok(TableEndpoint {
+        moved_ports: Vec::new(),
         service: service_id(service),
         slot: Slot::Replica(u32::from(number)),
         node: NodeId::mint(&mut IdGen::from_number(2)),

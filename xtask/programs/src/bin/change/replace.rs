@@ -144,6 +144,7 @@ fn task(number: u16, size: u16, stage: Stage) -> Outcome<TablesDiff> {
         }),
     };
     let endpoint = TableEndpoint {
+        moved_ports: Vec::new(),
         service: service_id(0),
         slot,
         node: other_node(number),

@@ -1,0 +1,111 @@
+//! Runs a hook: a job that changes a DNS record or moves an address at a provider.
+//!
+//! Each run is a copy of the job with its own environment, so that runs can overlap and the job's spec never changes.
+
+use super::{
+    service,
+    transaction::{PlanResult, Transaction},
+};
+use crate::{
+    model::{Mode, NodeId, RestartCondition, Service, ServiceSpec},
+    rejection::{Rejection, RejectionCode},
+    routes,
+    store::StoreView,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Marks a copy, and names its job.
+const LABEL: &str = "shoal.hook";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HookRun {
+    pub job: String,
+    /// The name of the copy. It replaces an earlier run with that name.
+    pub name: String,
+    pub env: BTreeMap<String, String>,
+    pub node: Option<NodeId>,
+}
+
+pub(super) fn run(tx: &mut Transaction<'_>, run: &HookRun) -> PlanResult<()> {
+    let view = tx.base();
+    let job = find(view, &run.job)
+        .ok_or_else(|| Rejection::new(RejectionCode::NotFound, format!("there is no job {:?}", run.job)))?;
+    end(tx, &run.name);
+    service::check_name_free(&tx.view, &run.name)?;
+    let mut spec = ServiceSpec {
+        name: run.name.clone(),
+        labels: [(LABEL.to_owned(), run.job.clone())].into(),
+        mode: Mode::ReplicatedJob {
+            completions: 1,
+            concurrent: 1,
+        },
+        ports: Vec::new(),
+        depends_on: Vec::new(),
+        docker_spec: String::new(),
+        routing: Default::default(),
+        automation: Default::default(),
+        ..job.spec.clone()
+    };
+    spec.task.restart.condition = RestartCondition::None;
+    spec.task.container.env.extend(run.env.clone());
+    spec.task
+        .placement
+        .constraints
+        .extend(run.node.iter().map(|id| format!("node.id=={id}")));
+    let stack = job.stack.as_ref().and_then(|id| view.stack(id));
+    let id = service::insert(tx, spec, stack.map(|it| (&it.id, &it.spec)))?;
+    // The stack only resolves the names of networks and secrets. Its deploys must ignore the copy.
+    if let Some(copy) = tx.view.service(&id) {
+        tx.put(Service {
+            stack: None,
+            ..Service::clone(copy)
+        });
+    }
+    Ok(())
+}
+
+/// Removes the copy with this name, if there is one.
+pub(super) fn end(tx: &mut Transaction<'_>, name: &str) {
+    if let Some(copy) = tx
+        .base()
+        .service_by_name(name)
+        .filter(|it| it.spec.labels.contains_key(LABEL))
+    {
+        service::delete(tx, copy);
+    }
+}
+
+/// Rejects a request after which the cluster's settings or addresses would name a job or secret that does not exist.
+pub(super) fn check_references(before: &StoreView, after: &StoreView) -> PlanResult<()> {
+    match missing(after).difference(&missing(before)).next() {
+        Some(message) => Err(Rejection::new(RejectionCode::Conflict, message.clone())
+            .with_hint("create it first, and keep it while it is in use")),
+        None => Ok(()),
+    }
+}
+
+fn missing(view: &StoreView) -> BTreeSet<String> {
+    let Some(cluster) = view.cluster() else {
+        return BTreeSet::new();
+    };
+    let options = &cluster.spec.routing.options;
+    let hooks = cluster
+        .status
+        .addresses
+        .values()
+        .map(|it| ("a floating address", &it.spec.hook))
+        .chain([("DNS-01", &options.dns_hook)]);
+    let jobs = hooks.filter(|(_, name)| !name.is_empty() && find(view, name).is_none());
+    let secrets = options
+        .secrets()
+        .filter(|name| routes::secret(view, name).is_none());
+    jobs.map(|(user, name)| format!("{user} needs the job {name:?} as its hook"))
+        .chain(secrets.map(|name| format!("the settings for ACME need the secret {name:?}")))
+        .collect()
+}
+
+fn find<'a>(view: &'a StoreView, name: &str) -> Option<&'a Service> {
+    view.service_by_name(name)
+        .map(AsRef::as_ref)
+        .filter(|it: &&Service| it.spec.mode.is_job() && it.removal.is_none())
+}
