@@ -15,7 +15,7 @@ pub const CANARY_SLOT_BASE: u32 = 1_000_000;
 pub struct RoutingSpec {
     pub routes: Vec<HttpRoute>,
     pub canary: Option<CanarySpec>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub publish_from: Vec<PortSource>,
 }
 
@@ -92,7 +92,6 @@ pub struct HttpRoute {
     pub auth_headers: Vec<String>,
     /// The longest silence during a request.
     pub timeout: Option<Duration>,
-    #[serde(skip_serializing_if = "RouteOptions::is_default")]
     pub options: RouteOptions,
 }
 

@@ -71,7 +71,7 @@ pub struct PreviousSpec {
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub docker_spec: String,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub publish_from: Vec<PortSource>,
 }
 
@@ -459,6 +459,6 @@ pub struct Revision {
     #[serde(default)]
     pub docker_spec: String,
     /// The last limits on `ports`. A rollback that publishes a port again restores them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub publish_from: Vec<PortSource>,
 }

@@ -44,6 +44,7 @@ pub fn required(object: &Object) -> u32 {
             since(4, is_rollback(service)),
             since(16, service.automation != AutomationStatus::default()),
         ]),
+        Object::Revision(revision) if !revision.publish_from.is_empty() => super::SITES,
         Object::Revision(revision) => task_format(&revision.task),
         Object::Task(task) => since(8, task.stop != StopOptions::default()),
         Object::Stack(stack) => {
