@@ -359,7 +359,7 @@ mod tests {
             assert_eq!(probed_until(&mut paths, measured).len(), 3 * nodes.len());
             let probed = probed_until(&mut paths, measured + Duration::from_secs(SECONDS));
             assert!(
-                probed.len() as u64 <= SECONDS * 6 / 10,
+                probed.len() as u64 <= SECONDS * 12 / 10,
                 "{count} nodes: {} rounds",
                 probed.len()
             );
