@@ -76,6 +76,8 @@ struct State {
 
 enum Sender {
     Http1(http1::SendRequest<RequestBody>),
+    /// With the `Host` of its handshake. A server may refuse requests for another one.
+    Https(http1::SendRequest<RequestBody>, Box<[u8]>),
     Http2(http2::SendRequest<RequestBody>),
 }
 
@@ -116,12 +118,12 @@ impl Backend {
     }
 
     /// Returns a connection, or pauses the backend if there is none.
-    pub(crate) async fn lease(self: Arc<Self>, is_repeatable: bool, now: Instant) -> Option<Lease> {
+    pub(crate) async fn lease(self: Arc<Self>, host: &[u8], is_repeatable: bool, now: Instant) -> Option<Lease> {
         let sender = {
             let mut state = lock(&self.state);
             state.in_flight += 1;
             let is_usable = |(sender, since): &(Sender, Instant)| {
-                (is_repeatable || now - *since < SAFE_IDLE) && sender.is_ready()
+                (is_repeatable || now - *since < SAFE_IDLE) && sender.is_ready() && !matches!(sender, Sender::Https(_, it) if **it != *host)
             };
             let usable = state.idle.iter().rposition(is_usable);
             // The new connection replaces an idle one, which may hold the only free worker of a simple server.
@@ -137,7 +139,7 @@ impl Backend {
             sender,
         };
         if lease.sender.is_none() {
-            match Box::pin(timeout(CONNECT_TIMEOUT, lease.backend.connect())).await {
+            match Box::pin(timeout(CONNECT_TIMEOUT, lease.backend.connect(host))).await {
                 Ok(Ok(sender)) => lease.sender = Some(sender),
                 Ok(Err(_refused)) => lease.backend.pause(REFUSED_PAUSE),
                 Err(_elapsed) => lease.backend.pause(SILENT_PAUSE),
@@ -170,19 +172,16 @@ impl Backend {
             .retain(|(_, since)| since.elapsed() < MAX_IDLE);
     }
 
-    async fn connect(&self) -> io::Result<Sender> {
+    async fn connect(&self, host: &[u8]) -> io::Result<Sender> {
         let (stream, executor) = (
             TaskStream::connect(self.address).await?,
             UntilGone(self.gone.clone()),
         );
         Ok(match self.protocol {
-            RouteProtocol::Http1 => http1_handshake(stream, &executor).await?,
+            RouteProtocol::Http1 => Sender::Http1(http1_handshake(stream, &executor).await?),
             RouteProtocol::Https => {
-                http1_handshake(
-                    Box::new(Box::pin(crate::task_tls::connect(stream, self.address.ip())).await?),
-                    &executor,
-                )
-                .await?
+                let stream = Box::pin(crate::task_tls::connect(stream, self.address.ip(), host)).await?;
+                Sender::Https(http1_handshake(Box::new(stream), &executor).await?, host.into())
             }
             RouteProtocol::H2c => {
                 let mut builder = http2::Builder::new(executor.clone());
@@ -203,7 +202,7 @@ impl Backend {
 async fn http1_handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     executor: &UntilGone,
-) -> io::Result<Sender> {
+) -> io::Result<http1::SendRequest<RequestBody>> {
     let mut builder = http1::Builder::new();
     builder
         .title_case_headers(true)
@@ -216,7 +215,7 @@ async fn http1_handshake(
         .await
         .map_err(io::Error::other)?;
     executor.execute(connection.with_upgrades());
-    Ok(Sender::Http1(sender))
+    Ok(sender)
 }
 
 /// Runs the futures of a connection until its task is gone. A node without power would never close it.
@@ -239,14 +238,14 @@ impl<F: Future + Send + 'static> Executor<F> for UntilGone {
 impl Sender {
     fn is_ready(&self) -> bool {
         match self {
-            Self::Http1(sender) => sender.is_ready(),
+            Self::Http1(sender) | Self::Https(sender, _) => sender.is_ready(),
             Self::Http2(sender) => sender.is_ready(),
         }
     }
 
     fn is_closed(&self) -> bool {
         match self {
-            Self::Http1(sender) => sender.is_closed(),
+            Self::Http1(sender) | Self::Https(sender, _) => sender.is_closed(),
             Self::Http2(sender) => sender.is_closed(),
         }
     }
@@ -260,7 +259,7 @@ impl Lease {
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
         let mut sender = self.sender.take().expect("a lease has a connection");
         let response = match &mut sender {
-            Sender::Http1(sender) => sender.try_send_request(request).await?,
+            Sender::Http1(sender) | Sender::Https(sender, _) => sender.try_send_request(request).await?,
             Sender::Http2(sender) => sender.try_send_request(request).await?,
         };
         self.sender = Some(sender);

@@ -16,8 +16,12 @@ const LEVEL: i32 = 4;
 pub(crate) type Encoded = Either<ResponseBody, Pin<Box<CompressionBody<ResponseBody>>>>;
 
 /// Compresses a response if its type and the client's `Accept-Encoding` allow that.
-pub(crate) async fn encode(response: Response<ResponseBody>, accepted: HeaderValue) -> Response<Encoded> {
+pub(crate) async fn encode(mut response: Response<ResponseBody>, accepted: HeaderValue) -> Response<Encoded> {
     if !is_compressible(&response) {
+        // These update a cached response, which may be compressed.
+        if matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED) {
+            response.headers_mut().append(header::VARY, header::ACCEPT_ENCODING.into());
+        }
         return response.map(Either::Left);
     }
     let (mut request, mut response) = (Request::new(()), Some(response));

@@ -29,7 +29,7 @@ pub(crate) fn resolve_dots(path: &str) -> Cow<'_, str> {
 
 /// Returns the route for a path without dot segments.
 ///
-/// Some servers decode `%2F`, split at backslashes, drop `;parameters` and empty segments, or ignore case. The
+/// Some servers decode `%2F`, split at backslashes, drop `;parameters` and empty segments, or ignore case or a final slash. The
 /// request is refused if it would leave its route, or enter a restricted one, when read in that way.
 pub(crate) fn select<'a>(site: &'a Site, path: &str) -> Result<&'a Arc<Route>, Refusal> {
     let route = site
@@ -55,7 +55,7 @@ pub(crate) fn select<'a>(site: &'a Site, path: &str) -> Result<&'a Arc<Route>, R
 fn claims(route: &HttpRoute, path: &str) -> bool {
     match path.split_at_checked(route.path.len()) {
         Some((start, rest)) if route.is_restricted() && start.eq_ignore_ascii_case(&route.path) => {
-            route.covers(&[&route.path, rest].concat())
+            rest == "/" || route.covers(&[&route.path, rest].concat())
         }
         // Traefik, whose rules become such routes, matches the decoded path.
         _ => route.options.matching != PathMatch::Segments && route.covers(path),

@@ -159,16 +159,16 @@ impl Pool {
     }
 
     /// Returns a connection to a task, preferably the one that the sticky `cookie` names.
-    pub(crate) async fn lease(&self, cookie: Option<&str>, is_repeatable: bool) -> Result<Lease, Refusal> {
+    pub(crate) async fn lease(&self, cookie: Option<&str>, host: &[u8], is_repeatable: bool) -> Result<Lease, Refusal> {
         let (start, mut place) = (Instant::now(), None);
         let (mut now, mut deadline) = (start, start + MAX_HOLD);
         while now < deadline {
             if let Some(successor) = self.successor.get() {
-                return Box::pin(successor.lease(cookie, is_repeatable)).await;
+                return Box::pin(successor.lease(cookie, host, is_repeatable)).await;
             }
             let selected = lock(&self.members).select(cookie, now);
             if let Some(backend) = selected {
-                if let Some(lease) = backend.lease(is_repeatable, now).await {
+                if let Some(lease) = backend.lease(host, is_repeatable, now).await {
                     return Ok(lease);
                 }
             } else if self.held.is_closed() {
@@ -199,8 +199,9 @@ impl Pool {
         members
             .by_cookie
             .values()
-            .any(|backend| backend.is_unreachable())
-            .then(|| shoal_core::routes::describe_unreachable(name, port))
+            .find(|backend| backend.is_unreachable())
+            .map(|it| if it.protocol == RouteProtocol::Https { " with TLS 1.2 or 1.3" } else { "" })
+            .map(|how| shoal_core::routes::describe_unreachable(name, port) + how)
     }
 
     pub(crate) fn held(&self) -> usize {

@@ -89,7 +89,7 @@ async fn accept(
             Ok((mut stream, peer)) => {
                 let (proxy, acceptor) = (Arc::clone(proxy), acceptor.clone());
                 tokio::spawn(async move {
-                    let mut address = peer.ip().to_canonical();
+                    let (mut address, mut had_tls) = (peer.ip().to_canonical(), false);
                     if proxy
                         .table()
                         .config
@@ -99,12 +99,12 @@ async fn accept(
                         .iter()
                         .any(|it| it.contains(&address))
                     {
-                        address = timeout(FIRST_REQUEST_TIMEOUT, proxy_protocol::read(&mut stream, address))
+                        (address, had_tls) = timeout(FIRST_REQUEST_TIMEOUT, proxy_protocol::read(&mut stream, address))
                             .await
                             .ok()??;
                     }
                     negotiate(
-                        Arc::new(Client::new(proxy, address, acceptor.is_some(), permit)),
+                        Arc::new(Client::new(proxy, address, had_tls || acceptor.is_some(), permit)),
                         stream,
                         acceptor,
                     )

@@ -261,13 +261,19 @@ fn dashboard_site(old: &Table, config: &ProxyConfig) -> Site {
     }
 }
 
+/// Returns a host's chain and key. Until its own are issued, those of its wildcard serve.
+fn pem_of<'a>(config: &'a ProxyConfig, spec: &HttpRoute) -> Option<&'a shoal_core::model::SecretText> {
+    config.credentials.get(&certificate_key(spec)).or_else(|| {
+        let host = format!("*.{}", spec.host.split_once('.').filter(|_| spec.host != config.dashboard_host)?.1);
+        config.credentials.get(&certificate_key(&HttpRoute { host, ..HttpRoute::default() }))
+    })
+}
+
 /// Returns a host's certificate. The previous one stays while the new one is missing or unusable.
 fn certificate(old: &Table, config: &ProxyConfig, spec: &HttpRoute) -> Arc<Certificate> {
     let site = old.sites.get(&spec.host);
-    let before = site.and_then(|site| old.config.credentials.get(&certificate_key(site.first())));
-    if let Some(pem) = config
-        .credentials
-        .get(&certificate_key(spec))
+    let before = site.and_then(|site| pem_of(&old.config, site.first()));
+    if let Some(pem) = pem_of(config, spec)
         .filter(|pem| Some(*pem) != before)
     {
         match Certificate::parse(&pem.0) {

@@ -4,7 +4,8 @@ use crate::rig::{Rig, TIMEOUT, assert_has, header, read_message, task, write};
 use anyhow::{Context, Result, ensure};
 use shoal_core::{
     dispatcher::TableCanary,
-    model::{CANARY_SLOT_BASE, Timestamp},
+    model::{CANARY_SLOT_BASE, RouteProtocol, Timestamp},
+    routes::MovedPort,
 };
 use shoal_tests::until;
 use std::io::read_to_string;
@@ -135,5 +136,69 @@ fn a_held_request_follows_its_route_back_to_the_earlier_port() -> Result<()> {
     rig.service.routes[0].port = port;
     rig.apply()?;
     assert_has(&read_message(&mut waiting)?, &["1.1 200"]);
+    Ok(())
+}
+
+#[test]
+fn an_old_task_keeps_its_port_and_its_event_stream_ends_with_a_drain() -> Result<()> {
+    let mut rig = Rig::new(&["localhost:PORT"])?;
+    let old_port = std::mem::replace(&mut rig.service.routes[0].port, 1);
+    rig.service.tasks[0].moved_ports = vec![MovedPort {
+        port: 1,
+        old_port,
+        old_protocol: RouteProtocol::Http1,
+    }];
+    rig.apply()?;
+    let (mut client, mut old) = (
+        rig.send("GET /manual HTTP/1.1\nHost: localhost\n\n")?,
+        rig.next_manual()?,
+    );
+    write(
+        &mut old,
+        "HTTP/1.1 200 X\nContent-Type: text/event-stream\nSpace : before\n\ndata: 1\n",
+    )?;
+    assert_has(&read_message(&mut client)?, &["1.1 200"]);
+    rig.service.tasks[0].draining = true;
+    rig.apply()?;
+    assert_eq!(read_to_string(old)?, "");
+    Ok(())
+}
+
+#[test]
+fn a_canary_is_judged_by_its_complete_response() -> Result<()> {
+    let mut rig = Rig::new(&["localhost:PORT"])?;
+    rig.listen(2)?;
+    rig.service.tasks = vec![task(2, CANARY_SLOT_BASE + 1)];
+    rig.service.canary = Some(TableCanary {
+        weight: Some(100),
+        since: Timestamp(1),
+    });
+    rig.apply()?;
+    for (rest, expected) in [
+        (
+            Some("Transfer-Encoding: chunked\n\n0\ngrpc-status: 5\n\n"),
+            (1, 0),
+        ),
+        (
+            Some("Transfer-Encoding: chunked\n\n0\ngrpc-status: 13\n\n"),
+            (2, 1),
+        ),
+        (Some("Content-Length: 9\n\nhalf"), (3, 2)),
+        (None, (4, 3)),
+    ] {
+        let (_client, mut canary) = (
+            rig.send("POST /manual HTTP/1.1\nHost: localhost\nTE: trailers\n\n")?,
+            rig.next_manual()?,
+        );
+        if let Some(rest) = rest {
+            write(&mut canary, &format!("HTTP/1.1 200 X\nConnection: close\n{rest}"))?;
+            drop(canary);
+        }
+        until("the verdict", TIMEOUT, || {
+            let found = Vec::from_iter(rig.apply()?.canaries.iter().map(|it| (it.requests, it.errors)));
+            ensure!(found == [expected], "{found:?}");
+            Ok(())
+        })?;
+    }
     Ok(())
 }

@@ -2,5 +2,6 @@
 
 mod bad_input;
 mod changes;
+mod options;
 mod rig;
 mod routes;
