@@ -21,7 +21,7 @@ pub fn get(view: &StoreView, address: IpAddr) -> Option<&FloatingAddress> {
     view.cluster()?.status.addresses.get(&address)
 }
 
-/// Returns whether the node matches the address's constraints, and serves the routes if there are any.
+/// Returns whether the node matches the constraints of the address and of its hook, and serves the routes if there are any.
 pub fn matches(view: &StoreView, spec: &FloatingSpec, node: &Node) -> bool {
     let of_routes = view
         .cluster()
@@ -30,6 +30,7 @@ pub fn matches(view: &StoreView, spec: &FloatingSpec, node: &Node) -> bool {
     of_routes
         .into_iter()
         .chain([&spec.nodes])
+        .chain(view.service_by_name(&spec.hook).map(|it| &it.spec.task.placement.constraints))
         .flat_map(|it| constraint::parse_all(it))
         .all(|it| it.matches(node))
         && node

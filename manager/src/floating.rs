@@ -35,6 +35,9 @@ const CONCURRENT_CHECKS: usize = 8;
 const HOOK_INTERVAL: Duration = Duration::from_secs(60);
 const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// After this many failures in a row, the next node tries. The provider keeps the address where it is meanwhile.
+const MAX_HOOK_FAILURES: u32 = 2;
+
 #[derive(Clone, Debug)]
 pub(crate) struct AddressKeeper {
     pub(crate) handle: DriverHandle,
@@ -76,8 +79,12 @@ impl AddressKeeper {
     /// Returns the best candidate that can take the address, or why there is none.
     pub(crate) async fn find_holder(&self, it: &Assignment) -> Result<NodeId, String> {
         let view = self.handle.view();
-        let candidates = floating::candidates(&view, &it.state.spec).into_iter();
-        let checks = Vec::from_iter(candidates.map(|node| async {
+        let mut candidates = floating::candidates(&view, &it.state.spec);
+        if let Some(holder) = it.state.holder.as_ref().filter(|_| !it.state.spec.hook.is_empty()) {
+            // Take turns, so that each node's hook is tried.
+            candidates.sort_by_key(|node| (node.id <= *holder, node.id.clone()));
+        }
+        let checks = Vec::from_iter(candidates.into_iter().map(|node| async {
             (
                 node.id.clone(),
                 node.name().to_owned(),
@@ -179,6 +186,7 @@ impl AddressKeeper {
     }
 
     async fn repeat_hook(&self, it: &Assignment, result: &watch::Sender<Option<String>>) {
+        let mut failures = 0;
         loop {
             let node = it
                 .state
@@ -201,7 +209,14 @@ impl AddressKeeper {
             };
             let error = hooks::run(&self.handle, run).await.err();
             let pause = error.as_ref().map_or(HOOK_INTERVAL, |_| HOOK_RETRY_DELAY);
+            failures = if error.is_some() { failures + 1 } else { 0 };
             result.send_replace(Some(error.unwrap_or_default()));
+            if failures >= MAX_HOOK_FAILURES
+                && let Ok(node) = self.find_holder(it).await
+                && it.state.holder.as_ref() != Some(&node)
+            {
+                self.propose(it.address, AddressChange::Assign { generation: it.state.generation, node }).await;
+            }
             sleep(pause).await;
         }
     }

@@ -7,7 +7,7 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    model::{Mode, NodeId, RestartCondition, Service, ServiceSpec},
+    model::{Mode, Mount, MountSource, NodeId, RestartCondition, Service, ServiceSpec},
     rejection::{Rejection, RejectionCode},
     routes,
     store::StoreView,
@@ -77,11 +77,26 @@ pub(super) fn end(tx: &mut Transaction<'_>, name: &str) {
 
 /// Rejects a request after which the cluster's settings or addresses would name a job or secret that does not exist.
 pub(super) fn check_references(before: &StoreView, after: &StoreView) -> PlanResult<()> {
+    if let Some(job) = pinned(after).difference(&pinned(before)).next() {
+        let message = format!("the hook {job:?} must run on any node, but a volume or a writable folder keeps it on one node");
+        return Err(Rejection::new(RejectionCode::Conflict, message).with_hint("use secrets, configs or read-only folders"));
+    }
     match missing(after).difference(&missing(before)).next() {
         Some(message) => Err(Rejection::new(RejectionCode::Conflict, message.clone())
-            .with_hint("create it first, and keep it while it is in use")),
+            .with_hint("it must exist, until `shoal address rm` or `shoal cluster update` ends its use")),
         None => Ok(()),
     }
+}
+
+/// Returns the addresses' hooks that have data, and so could not follow their address.
+fn pinned(view: &StoreView) -> BTreeSet<&str> {
+    let is_data = |mount: &Mount| match &mount.source {
+        MountSource::Bind { .. } => !mount.read_only,
+        MountSource::Volume { name, driver, .. } => name.is_some() && crate::volumes::is_node_local(driver),
+        MountSource::Tmpfs { .. } | MountSource::Image { .. } => false,
+    };
+    let jobs = crate::floating::all(view).filter_map(|(_, it)| find(view, &it.spec.hook));
+    jobs.filter(|it| it.spec.task.container.mounts.iter().any(is_data)).map(|it| it.spec.name.as_str()).collect()
 }
 
 fn missing(view: &StoreView) -> BTreeSet<String> {
