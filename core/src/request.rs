@@ -29,6 +29,7 @@ mod previous_spec;
 pub(crate) mod privileges;
 mod replicas;
 mod route_conflicts;
+mod route_warnings;
 mod routing;
 mod service;
 mod stack;
@@ -415,6 +416,7 @@ pub fn plan(
     }
     automation_warnings::note_sidecars(&mut response, view, &after);
     automation_warnings::add(&mut response, view, &after, &changes);
+    route_warnings::add(&mut response, view, &after, &changes);
     Ok((changes, response))
 }
 

@@ -103,7 +103,15 @@ pub(super) fn apply(keys: &mut RouteKeys, path: &str, options: &Options) -> Resu
             _ => {}
         }
     }
+    for key in ["request_headers", "response_headers"] {
+        keys.entry(key).and_modify(keep_last_values);
+    }
     Ok(())
+}
+
+fn keep_last_values(lines: &mut Vec<String>) {
+    let by_name = lines.drain(..).map(|it| (it.split(':').next().map(str::to_ascii_lowercase), it));
+    *lines = std::collections::BTreeMap::from_iter(by_name).into_values().collect();
 }
 
 /// Returns whether earlier middleware alters what the authentication sees. A route authenticates first.

@@ -50,10 +50,18 @@ pub fn is_request_target(text: &str) -> bool {
             .all(|byte| byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte))
 }
 
-/// Parses `HOST[/PATH][:PORT]`, followed by any number of `,KEY=VALUE`.
+/// Parses `HOST[/PATH][:PORT]`, followed by any number of `,KEY=VALUE`. A part with a comma is in double quotes.
 pub fn parse_route(text: &str) -> Result<HttpRoute, String> {
     let mut route = HttpRoute::default();
-    let mut parts = text.split(',').map(str::trim).peekable();
+    if text.matches('"').count() % 2 == 1 {
+        return Err("a double quote is not closed".to_owned());
+    }
+    let mut is_quoted = false;
+    let parts = text.split(|it| {
+        is_quoted ^= it == '"';
+        it == ',' && !is_quoted
+    });
+    let mut parts = parts.map(|it| unquote(it.trim())).peekable();
     if let Some(mut address) = parts.next_if(|first| !first.contains('=')) {
         if address.contains("://") {
             return Err(format!(
@@ -71,10 +79,14 @@ pub fn parse_route(text: &str) -> Result<HttpRoute, String> {
     for part in parts {
         let (key, value) = part.split_once('=').unwrap_or((part, "true"));
         route
-            .set(&key.replace('-', "_"), value)
+            .set(&key.replace('-', "_"), unquote(value))
             .map_err(|error| format!("{key}: {error}"))?;
     }
     Ok(route)
+}
+
+fn unquote(text: &str) -> &str {
+    text.strip_prefix('"').and_then(|it| it.strip_suffix('"')).unwrap_or(text)
 }
 
 impl HttpRoute {
@@ -125,16 +137,16 @@ impl HttpRoute {
 impl RouteOptions {
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let expected = |what: &str| format!("expected {what}, found {value:?}");
-        let header = || {
+        let add_header = |headers: &mut BTreeMap<String, String>| {
             let (name, text) = value.split_once(':').ok_or_else(|| expected("NAME: VALUE"))?;
-            Ok::<_, String>([(
-                name.trim().to_ascii_lowercase(),
-                text.trim_matches(' ').to_owned(),
-            )])
+            match headers.insert(name.trim().to_ascii_lowercase(), text.trim_matches(' ').to_owned()) {
+                Some(_) => Err(format!("the header {name:?} is set twice; join its values with commas")),
+                None => Ok(()),
+            }
         };
         match key {
-            "request_headers" => self.request_headers.extend(header()?),
-            "response_headers" => self.response_headers.extend(header()?),
+            "request_headers" => add_header(&mut self.request_headers)?,
+            "response_headers" => add_header(&mut self.response_headers)?,
             "hsts" => match value {
                 "true" => self.set("hsts", "8760h")?,
                 "false" => {}

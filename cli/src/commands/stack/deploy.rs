@@ -85,29 +85,26 @@ async fn load(client: &Client, args: &DeployArgs) -> Result<(Connection, Loaded,
             .chain(it.task.container.labels.keys())
             .any(|key| key.to_ascii_lowercase().starts_with("traefik.http.routers."))
     };
-    if let Some(spec) = loaded
-        .stack
-        .as_ref()
-        .filter(|_| args.compose.traefik_labels.is_none())
+    let mut remembers = files.options.traefik_labels;
+    if let Some(spec) = loaded.stack.as_ref().filter(|_| args.compose.traefik_labels.is_none())
         && spec.services.values().any(has_router)
-        && spec
-            .services
-            .values()
-            .filter(|it| has_router(it))
-            .all(|it| it.routing.routes.is_empty())
         && list_services(&connection, String::new())
             .await?
             .iter()
             .any(|it| it.stack == spec.name && it.service.spec.labels.contains_key(TRAEFIK_LABEL))
     {
-        files.options.traefik_labels = true;
-        loaded = files.load()?;
+        remembers = true;
+        // The output of `stack config` has the labels and their translation.
+        if spec.services.values().any(|it| has_router(it) && it.routing.routes.is_empty()) {
+            files.options.traefik_labels = true;
+            loaded = files.load()?;
+        }
     }
     let mut spec = loaded.stack.take().context("the compose file gave no stack")?;
     for service in spec
         .services
         .values_mut()
-        .filter(|it| files.options.traefik_labels && has_router(it))
+        .filter(|it| remembers && has_router(it))
     {
         service.labels.insert(TRAEFIK_LABEL.to_owned(), "true".to_owned());
     }
