@@ -43,7 +43,7 @@ demo-dev: setup
 	PROGRAMS=$(CURDIR)/target/dist/$(KIND) scripts/demo-dev
 
 VM_PACKAGES = qemu-system-$(if $(filter arm64,$(ARCH)),arm,x86) cpio
-TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace pebble chromium
+TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace pebble knot chromium
 
 # Lints, unit tests, a short simulation and the host tests. Every change must pass it. Needs root.
 test:

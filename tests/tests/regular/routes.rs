@@ -3,11 +3,14 @@
 mod browser_and_grpc;
 mod certificates;
 mod dashboard;
+mod floating;
 mod load;
 mod one_node;
 mod scaling;
+mod traefik;
 mod updates;
 mod usage;
+mod wildcards;
 
 use anyhow::{Result, ensure};
 use shoal_tests::{Host, Netns, WAIT_TIMEOUT, until};

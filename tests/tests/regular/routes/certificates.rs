@@ -2,7 +2,7 @@
 
 use super::{Background, address, create_web, curl, self_signed, shoal, wait_for};
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 use shoal_tests::{Host, Lan, WAIT_TIMEOUT, cluster, finish, leader, named, until};
 use std::{fs, process::Command};
 
@@ -17,23 +17,41 @@ pub(super) struct Pebble {
 impl Pebble {
     /// Starts a CA that finds `shop.test` at `target`, and whose certificates are valid for `seconds`.
     pub(super) fn start(lan: &Lan, target: &str, seconds: u32) -> Result<Self> {
+        lan.net.serve_dns("127.0.0.1:8053", &[("shop.test", target)])?;
+        Self::with_settings(lan, json!({"certificateValidityPeriod": seconds}))
+    }
+
+    /// Starts a CA whose name server is on port 8053.
+    pub(super) fn with_settings(lan: &Lan, mut settings: Value) -> Result<Self> {
         let (dir, (certificate, key)) = (
             tempfile::tempdir()?,
             self_signed(&lan.net, &format!("IP:{SWITCH}"))?,
         );
-        let config = json!({"pebble": {
-            "listenAddress": ":14000", "managementListenAddress": ":15000", "httpPort": 80, "tlsPort": 443,
-            "certificate": "both.pem", "privateKey": "both.pem", "certificateValidityPeriod": seconds,
-            "domainBlocklist": ["refused.test"],
-        }});
-        fs::write(dir.path().join("config.json"), config.to_string())?;
+        for (key, value) in [
+            ("listenAddress", json!(":14000")),
+            ("managementListenAddress", json!(":15000")),
+            ("httpPort", json!(80)),
+            ("tlsPort", json!(443)),
+            ("certificate", json!("both.pem")),
+            ("privateKey", json!("both.pem")),
+            ("domainBlocklist", json!(["refused.test"])),
+        ] {
+            settings[key] = value;
+        }
+        fs::write(
+            dir.path().join("config.json"),
+            json!({"pebble": settings}).to_string(),
+        )?;
         fs::write(dir.path().join("both.pem"), key + &certificate)?;
-        lan.net.serve_dns("127.0.0.1:8053", &[("shop.test", target)])?;
         let mut command = Command::new("pebble");
         command
             .args(["-config", "config.json", "-dnsserver", "127.0.0.1:8053"])
             .current_dir(&dir);
-        command.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
+        command.envs([
+            ("PEBBLE_VA_NOSLEEP", "1"),
+            ("PEBBLE_WFE_NONCEREJECT", "0"),
+            ("PEBBLE_AUTHZREUSE", "0"),
+        ]);
         let _process = Background::start(
             &lan.net,
             command.stdout(fs::File::create(dir.path().join("log"))?),
@@ -59,16 +77,18 @@ impl Pebble {
         .map(drop)
     }
 
-    fn log(&self) -> Result<String> {
+    /// Returns the arguments with which curl trusts this CA.
+    pub(super) fn trust(&self) -> String {
+        format!("--cacert {}/root.pem", self.dir.path().display())
+    }
+
+    pub(super) fn log(&self) -> Result<String> {
         Ok(fs::read_to_string(self.dir.path().join("log"))?)
     }
 
     /// Returns the chain that a host presents, once curl accepts it.
     pub(super) fn wait_trusted(&self, lan: &Lan, host: usize) -> Result<String> {
-        let args = format!(
-            "--cacert {}/root.pem -w %{{certs}} https://shop.test/",
-            self.dir.path().display()
-        );
+        let args = format!("{} -w %{{certs}} https://shop.test/", self.trust());
         wait_for("BEGIN CERTIFICATE", || curl(&lan.net, &address(host), &args))
     }
 }

@@ -8,7 +8,7 @@ use super::{
     project::{Bind, DATABASE, STACK, Service},
     records::{Period, Records},
     steps::Role,
-    testbed::{NODES, Outcome, address},
+    testbed::{FLOATING, NODES, Outcome, address},
     workload::{Page, parse_words},
 };
 use anyhow::{Context, Result, ensure};
@@ -98,6 +98,10 @@ impl Operator<'_> {
             pages.push((page, Period::since(start)));
         }
         ensure!(tasks.len() == service.replicas, "these tasks respond: {tasks:?}");
+        if service.replicas > 0 {
+            Page::fetch(&self.testbed.lan.net, FLOATING, service.name)
+                .context("through the floating address")?;
+        }
         Ok(())
     }
 

@@ -16,6 +16,8 @@ use std::{
 
 pub(super) const NODES: [&str; 3] = ["one", "two", "three"];
 
+pub(super) const FLOATING: &str = "198.51.100.50";
+
 /// The project's directory on the client.
 pub(super) const PROJECT: &str = "/srv/shop";
 
@@ -78,6 +80,7 @@ impl Testbed {
         let webhook = Webhook::start(&lan)?;
         hosts[0].write_file("/srv/webhook", webhook.url())?;
         hosts[0].shoal(&["alert", "add", "hook", "--url-file=/srv/webhook"])?;
+        hosts[0].shoal(&["address", "create", FLOATING])?;
         folder_store(&hosts)?;
         let client = lan.client("client")?;
         let create = format!("user create operator --role operator --stack {STACK} --host *.{STACK}.test");
