@@ -110,8 +110,12 @@ pub(super) fn apply(keys: &mut RouteKeys, path: &str, options: &Options) -> Resu
 }
 
 fn keep_last_values(lines: &mut Vec<String>) {
-    let by_name = lines.drain(..).map(|it| (it.split(':').next().map(str::to_ascii_lowercase), it));
-    *lines = std::collections::BTreeMap::from_iter(by_name).into_values().collect();
+    let by_name = lines
+        .drain(..)
+        .map(|it| (it.split(':').next().map(str::to_ascii_lowercase), it));
+    *lines = std::collections::BTreeMap::from_iter(by_name)
+        .into_values()
+        .collect();
 }
 
 /// Returns whether earlier middleware alters what the authentication sees. A route authenticates first.

@@ -46,12 +46,10 @@ pub(super) fn translate(
         it.get("redirectscheme.scheme").is_some_and(|it| it == "https")
             || it.get("headers.sslredirect").is_some_and(|it| is_true(it))
     });
-    let has_twin = labels
-        .routers
-        .iter()
-        .any(|(other, it)| other != name && it.get("rule") == options.get("rule"));
-    if redirects && scheme == Scheme::Unknown && has_twin {
+    if redirects && scheme == Scheme::Unknown && only_redirects(options, &chain, labels) {
         scheme = Scheme::Http;
+    } else if redirects && scheme == Scheme::Unknown && labels.routers.len() > 1 {
+        return Err("it may only redirect to HTTPS, or also serve it; give it entrypoints".to_owned());
     }
     // Routes redirect to HTTPS by themselves.
     let serves = !(is_internal || (redirects && scheme == Scheme::Http));
@@ -84,6 +82,13 @@ pub(super) fn translate(
         })
     });
     candidates.collect()
+}
+
+/// Returns whether a router that redirects protects nothing, and another one with its rule serves HTTPS.
+fn only_redirects(options: &Options, chain: &[(&str, &Options)], labels: &ServiceLabels) -> bool {
+    let is_twin = |it: &Options| it.get("rule") == options.get("rule") && it.keys().any(|key| key.starts_with("tls") || key == "entrypoints");
+    let mut keys = chain.iter().flat_map(|(_, it)| it.keys());
+    labels.routers.values().any(is_twin) && keys.all(|it| it.starts_with("redirectscheme.") || it.starts_with("headers."))
 }
 
 /// Returns whether the router leads to a service of Traefik itself, such as its dashboard.

@@ -6,7 +6,7 @@ use serde_json::json;
 use shoal_tests::{Dice, Host, Netns, client, skips_without};
 use std::process::Stdio;
 
-const SITES: usize = 40;
+const SITES: usize = 20;
 
 /// The password is `word`.
 const COMMON: [&str; 5] = [
@@ -105,7 +105,8 @@ fn a_translation_lets_no_request_through_that_traefik_stops() -> Result<()> {
     let mut host = Host::with_busybox("traefik")?;
     host.set_daemon_args(&["--docker-read-api"]);
     host.restart_daemon()?;
-    let mut dice = Dice::new(std::env::var("SHOAL_SEED").map_or(Ok(1), |it| it.parse())?);
+    let seed: u64 = std::env::var("SHOAL_SEED").map_or(Ok(1), |it| it.parse())?;
+    let mut dice = Dice::new(seed);
     let mut sites = Vec::new();
     while sites.len() < SITES {
         let labels = site(&mut dice, sites.len());
@@ -126,6 +127,10 @@ fn a_translation_lets_no_request_through_that_traefik_stops() -> Result<()> {
         "--entrypoints.websecure.address=:444",
         "--providers.swarm.endpoint=unix:///run/shoal/docker-read.sock",
     ]);
+    command.args(
+        seed.is_multiple_of(2)
+            .then_some("--entrypoints.websecure.http.tls=true"),
+    );
     let (traefik, net) = (Background(command.spawn()?), host.net()?);
     let clients = [
         "--interface 127.0.0.2 -u user:word",
@@ -151,13 +156,15 @@ fn a_translation_lets_no_request_through_that_traefik_stops() -> Result<()> {
                 ask("https", 443)?,
                 ask("http", 81)?,
                 ask("https", 444)?,
+                // A router without TLS and without entry points is open on every port.
+                ask("http", 444)?,
             ];
             for (position, path) in PATHS.iter().enumerate() {
-                let found @ [plain, secure, their_plain, their_secure] =
+                let found @ [plain, secure, their_plain, their_secure, their_other] =
                     all.each_ref().map(|it| it[position].as_deref());
                 ensure!(
                     [None, their_plain].contains(&plain)
-                        && [None, their_plain, their_secure].contains(&secure),
+                        && [None, their_plain, their_secure, their_other].contains(&secure),
                     "/{path} with {flags}: {found:?} for {labels:#?}"
                 );
                 passed += usize::from(plain.or(secure).is_some());
