@@ -5,6 +5,7 @@
 
 #![cfg(target_os = "linux")]
 
+mod background;
 mod backups;
 mod cluster;
 mod crash_points;
@@ -16,6 +17,7 @@ mod docker_clients;
 mod hammer;
 mod holder;
 mod host;
+mod https;
 mod image;
 mod lan;
 mod leftovers;
@@ -23,6 +25,7 @@ mod machine;
 mod netns;
 mod network;
 mod outside;
+mod pebble;
 mod postgres;
 mod power;
 mod program;
@@ -40,6 +43,7 @@ mod transfers;
 mod wait;
 mod webhook;
 
+pub use background::Background;
 pub use backups::{STORE_PASSWORD, folder_store};
 pub use cluster::{cluster, cluster_with, finish, join, leader, named, nodes, wait_nodes};
 pub use data_job::DataJob;
@@ -49,6 +53,7 @@ pub use dns::dns_query;
 pub use docker_clients::{api_command, client, clients, compose_program, install_docker_plugins};
 pub use hammer::{Hammer, Hammers};
 pub use host::{Host, HostOptions, WAIT_TIMEOUT, dist};
+pub use https::{address, curl, self_signed, wait_for};
 pub use image::{busybox_archive, busybox_root, hello_image, oci_arch};
 pub use lan::Lan;
 pub use leftovers::{Leftovers, read_tag};
@@ -56,6 +61,7 @@ pub use machine::Machine;
 pub use netns::{Netns, RESOLVER, RESPONSE_TIMEOUT, echo_over, get_over};
 pub use network::{ECHO, WEB};
 pub use outside::{HOST_V4, HOST_V6, OUTSIDE_V4, OUTSIDE_V6, Outside};
+pub use pebble::Pebble;
 pub use postgres::Postgres;
 pub use program::{install, script};
 pub use rclone::{RclonePlugin, push_plugin, rclone_plugin};

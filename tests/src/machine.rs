@@ -51,6 +51,11 @@ impl Machine {
         Ok(machine)
     }
 
+    /// Returns the private key with which root logs in to any machine that has been started.
+    pub fn ssh_key() -> Result<String> {
+        Ok(std::fs::read_to_string(image().join("key"))?)
+    }
+
     pub fn power_on(&mut self) -> Result<()> {
         let (name, number) = (&self.name, self.number);
         let hardware = format!(

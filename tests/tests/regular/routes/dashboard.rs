@@ -1,9 +1,9 @@
 //! The two ways to the dashboard: its public host, and the tunnel of `shoal dashboard`.
 
-use super::{Background, address, certificates::Pebble, create_web, curl, fails, shoal, wait_for};
+use super::{Background, address, create_web, curl, fails, shoal, wait_for};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
-use shoal_tests::{HostOptions, Lan, WAIT_TIMEOUT, cluster, dist, finish, named, until};
+use shoal_tests::{HostOptions, Lan, Pebble, WAIT_TIMEOUT, cluster, dist, finish, named, until};
 use std::{
     fs,
     io::{BufRead as _, BufReader, ErrorKind, Read, Write},

@@ -123,10 +123,16 @@ fn a_drain_moves_an_ipv6_address_and_runs_a_hook() -> Result<()> {
         )?)
     })?;
     fails(&hosts[0], "service rm move", "hook")?;
-    fails(&hosts[0], "service update --mount-add src=state,dst=/state move", "one node")?;
+    fails(
+        &hosts[0],
+        "service update --mount-add src=state,dst=/state move",
+        "one node",
+    )?;
     shoal(&hosts[0], "node update --availability active one")?;
     // The hook fails on its node, so the other one gets a turn.
-    wait_for("move,one,active", || shoal(&hosts[0], "address ls --format {{.Hook}},{{.Node}},{{.State}}"))?;
+    wait_for("move,one,active", || {
+        shoal(&hosts[0], "address ls --format {{.Hook}},{{.Node}},{{.State}}")
+    })?;
     lan.net
         .run("ip", &format!("route add 203.0.113.7 via {}", address(0)))?;
     wait_for("up", || page(&lan, "203.0.113.7"))?;

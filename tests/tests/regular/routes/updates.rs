@@ -85,14 +85,29 @@ fn canaries_are_promoted_by_hand_and_rolled_back_on_errors() -> Result<()> {
 fn a_way_around_an_allow_list_is_reported() -> Result<()> {
     let host = shoal_tests::Host::with_busybox("one")?;
     shoal(&host, "network create --driver overlay front")?;
-    create_web(&host, "--network front --route shop.test:8000 --route shop.test/admin:8000,allow=192.0.2.1")?;
+    create_web(
+        &host,
+        "--network front --route shop.test:8000 --route shop.test/admin:8000,allow=192.0.2.1",
+    )?;
     for (flag, part) in [
-        ("--route-add=a.test:80,response_headers=A:1,response_headers=a:2", "is set twice"),
+        (
+            "--route-add=a.test:80,response_headers=A:1,response_headers=a:2",
+            "is set twice",
+        ),
         ("--route-add=a.test:80,response_headers=A:1\r\nB:2", "line break"),
-        ("--publish-add=8080:8000", "bypasses the protection of shop.test/admin"),
-        ("--route-rm=shop.test/admin", "shop.test/admin loses its allow list"),
+        (
+            "--publish-add=8080:8000",
+            "bypasses the protection of shop.test/admin",
+        ),
+        (
+            "--route-rm=shop.test/admin",
+            "shop.test/admin loses its allow list",
+        ),
     ] {
-        let text = String::from_utf8(host.shoal_output(&["service", "update", "-d", flag, "web"])?.stderr)?;
+        let text = String::from_utf8(
+            host.shoal_output(&["service", "update", "-d", flag, "web"])?
+                .stderr,
+        )?;
         ensure!(text.contains(part), "{flag}: {text}");
     }
     host.finish()

@@ -1,10 +1,14 @@
 //! Orders wildcards with DNS-01. Knot serves the zone, and Pebble demands an external account binding.
 
-use super::{Background, address, certificates::Pebble, create_web, curl, fails, shoal, wait_for};
+use super::{Background, address, create_web, curl, fails, shoal, wait_for};
 use anyhow::{Result, ensure};
 use serde_json::json;
-use shoal_tests::{Lan, cluster, finish};
-use std::{fs, path::Path, process::{Command, Stdio}};
+use shoal_tests::{Lan, Pebble, cluster, finish};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+};
 
 /// Valid in both alphabets of Base64.
 const KEY: &str = "dGhpcyBrZXkgaXMgb25seSBmb3IgdGhlIHRlc3RzIGhlcmUu";
@@ -23,7 +27,10 @@ fn start_knot(lan: &Lan, dir: &Path) -> Result<Background> {
     )?;
     Background::start(
         &lan.net,
-        Command::new("knotd").stdout(Stdio::null()).arg("-c").arg(dir.join("knot.conf")),
+        Command::new("knotd")
+            .stdout(Stdio::null())
+            .arg("-c")
+            .arg(dir.join("knot.conf")),
     )
 }
 
