@@ -3,6 +3,7 @@
 //! `main` parses it and `commands` executes it. Nothing here does I/O.
 
 pub(crate) mod examples;
+pub(crate) mod groups;
 
 use crate::{commands, connect::HostArgs};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -28,10 +29,14 @@ pub(crate) struct Arguments {
 #[derive(Clone, Debug, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Command {
+    /// Build and deploy the project in this folder, locally or with --to TARGET
+    Up(commands::stack::up::UpArgs),
+    /// Remove the project in this folder, locally or with --to TARGET
+    Down(commands::stack::down::DownArgs),
     /// Run a one-node cluster on this machine
     #[command(subcommand)]
     Dev(commands::dev::DevCommand),
-    /// Manage the cluster
+    /// Set up servers and manage the cluster
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
     /// Manage contexts (named connections to clusters)
@@ -176,6 +181,10 @@ pub(crate) enum Command {
     /// Generate the completion script for a shell
     #[command(after_help = examples::COMPLETION)]
     Completion(commands::completion::CompletionArgs),
+    /// Connect standard input and output to the daemon, for ssh:// hosts
+    #[cfg(unix)]
+    #[command(hide = true)]
+    DialStdio,
     /// Write the man pages to a directory
     #[command(hide = true)]
     GenerateMan(commands::generate_man::GenerateManArgs),

@@ -19,6 +19,28 @@ pub(crate) fn insert_separator(args: impl IntoIterator<Item = OsString>) -> Vec<
     args
 }
 
+/// Moves `--to TARGET` before the command, unless that has a flag of this name.
+pub(crate) fn hoist_target(mut args: Vec<OsString>) -> Vec<OsString> {
+    let is_flag = |it: &OsString| it == "--to" || it.as_encoded_bytes().starts_with(b"--to=");
+    let Some(index) = args.iter().position(is_flag) else {
+        return args;
+    };
+    let is_unknown = |error: clap::Error| {
+        error.kind() == clap::error::ErrorKind::UnknownArgument
+            && error
+                .get(clap::error::ContextKind::InvalidArg)
+                .is_some_and(|it| it.to_string() == "--to")
+    };
+    if Arguments::command()
+        .try_get_matches_from(insert_separator(args[..=index].to_vec()))
+        .is_err_and(is_unknown)
+    {
+        let end = args.len().min(index + if args[index] == "--to" { 2 } else { 1 });
+        args[1..end].rotate_right(end - index);
+    }
+    args
+}
+
 /// Returns the index after the image or container, if the command takes trailing arguments.
 fn trailing_args_start(args: &[OsString]) -> Option<usize> {
     let mut command = Arguments::command();
@@ -104,6 +126,24 @@ mod tests {
                 },
             );
             assert_eq!(insert_separator(args()), expect, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_target_moves_unless_the_flag_belongs_to_another() {
+        for (line, expected) in [
+            ("shoal up -d --to prod", "shoal --to prod up -d"),
+            ("shoal exec --to=prod web sh", "shoal --to=prod exec web sh"),
+            ("shoal exec web mail --to me", "shoal exec web mail --to me"),
+            (
+                "shoal volume backup db --to far",
+                "shoal volume backup db --to far",
+            ),
+        ] {
+            assert_eq!(
+                hoist_target(line.split(' ').map(Into::into).collect()),
+                Vec::from_iter(expected.split(' '))
+            );
         }
     }
 }

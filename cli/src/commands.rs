@@ -47,6 +47,7 @@ pub(crate) mod route;
 pub(crate) mod run;
 pub(crate) mod service;
 mod session;
+mod short_names;
 pub(crate) mod stack;
 pub(crate) mod stats;
 mod status;
@@ -63,6 +64,7 @@ use crate::{
     connect::{Connection, HostArgs},
 };
 use anyhow::Result;
+use clap::Parser as _;
 use shoal_core::model::WallTime;
 use std::time::SystemTime;
 
@@ -70,16 +72,35 @@ use std::time::SystemTime;
 pub(crate) use service::parse_spec;
 
 /// The connection settings passed to every command.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Client {
     pub(crate) host: HostArgs,
     /// The target of node-local calls, if it is not the daemon's own node.
     node: Option<String>,
+    /// An open connection, which overrides `host`.
+    connection: Option<Connection>,
 }
 
 impl Client {
+    /// Returns a client whose commands all use this connection.
+    fn over(connection: Connection) -> Self {
+        Self {
+            connection: Some(connection),
+            ..Self::default()
+        }
+    }
+
+    /// Runs another command in this process.
+    async fn invoke(&self, words: &[&str]) -> Result<()> {
+        let command = Arguments::try_parse_from(["shoal"].iter().chain(words))?.command;
+        Box::pin(dispatch(self.clone(), command)).await
+    }
+
     pub(crate) async fn connect(&self) -> Result<Connection> {
-        let connection = Connection::open(&self.host.resolve()?).await?;
+        let connection = match &self.connection {
+            Some(connection) => connection.clone(),
+            None => Connection::open(&self.host.resolve()?).await?,
+        };
         match &self.node {
             Some(node) => connection.for_node(node),
             None => Ok(connection),
@@ -138,12 +159,15 @@ pub(crate) fn request_id() -> String {
     shoal_core::model::RequestId::mint_at(&mut ids, now()).to_string()
 }
 
-pub(crate) async fn run(arguments: Arguments) -> Result<()> {
-    let client = Client {
-        host: arguments.host,
-        node: None,
-    };
-    match arguments.command {
+pub(crate) async fn run(Arguments { host, mut command }: Arguments) -> Result<()> {
+    let client = Box::pin(short_names::resolve(host, &mut command)).await?;
+    Box::pin(dispatch(client, command)).await
+}
+
+async fn dispatch(client: Client, command: Command) -> Result<()> {
+    match command {
+        Command::Up(args) => Box::pin(stack::up::run(&client, args)).await,
+        Command::Down(args) => stack::down::run(&client, args).await,
         Command::Dev(command) => dev::run(&client, command).await,
         Command::Cluster(command) => cluster::run(&client, command).await,
         Command::Context(command) => context::run(&client, command),
@@ -206,6 +230,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Info(target) => info::run(&target.node.apply_to(&client), target.args).await,
         Command::Version(args) => version::run(&client, args).await,
         Command::Completion(args) => completion::run(&args),
+        #[cfg(unix)]
+        Command::DialStdio => crate::connect::ssh::dial_stdio().await,
         Command::GenerateMan(args) => generate_man::run(&args),
     }
 }

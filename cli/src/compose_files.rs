@@ -4,6 +4,10 @@
 //! parents, and an override file next to the match is included.
 //! Diagnostics go to standard error, errors last.
 
+mod project;
+
+pub(crate) use project::Project;
+
 use crate::{failure::hinted, output::note_line};
 use anyhow::{Context, Result};
 use shoal_compose::{
@@ -128,6 +132,17 @@ pub(crate) struct ComposeFiles {
 }
 
 impl ComposeFiles {
+    /// Returns whether a service has read `.env`, although other files of variables were chosen.
+    pub(crate) fn leaks_default_variables(&self) -> bool {
+        let default = Path::new(&self.options.project_dir).join(".env");
+        self.options
+            .env_files
+            .as_ref()
+            .is_some_and(|all| !all.iter().any(|it| Path::new(it).ends_with(".env")))
+            && self.files.requested.contains(&default)
+            && default.exists()
+    }
+
     /// Loads the files and prints the new diagnostics.
     pub(crate) fn load(&mut self) -> Result<Loaded> {
         let mut loaded = shoal_compose::load(&self.options, &mut self.files);
@@ -154,6 +169,13 @@ impl ComposeFiles {
             "Nothing was changed.",
         ))
     }
+}
+
+/// Returns whether the current directory has a project, whether or not it is valid.
+pub(crate) fn has_project() -> bool {
+    default_files(None).is_ok()
+        || env::var_os("COMPOSE_FILE").is_some()
+        || ComposeArgs::default().read(StackName::default(), true).is_ok()
 }
 
 fn canonical(dir: &Path) -> Result<String> {
@@ -272,10 +294,12 @@ fn default_files(project_dir: Option<&Path>) -> Result<Vec<String>> {
 struct LocalFiles {
     /// The contents of pipes such as `--env-file <(…)`, which are needed twice but can be read only once.
     pipes: BTreeMap<String, Vec<u8>>,
+    requested: Vec<PathBuf>,
 }
 
 impl Files for LocalFiles {
     fn read(&mut self, path: &str) -> Result<Vec<u8>, FileError> {
+        self.requested.push(path.into());
         if let Some(bytes) = self.pipes.get(path) {
             return Ok(bytes.clone());
         }

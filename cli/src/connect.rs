@@ -5,13 +5,15 @@
 //! certificate; TCP uses mutual TLS, or the token in `SHOAL_TOKEN`.
 
 pub(crate) mod hold_notice;
+pub(crate) mod local;
 mod remote;
 mod slow_notice;
+pub(crate) mod ssh;
 mod tls;
 
 use crate::{
     complete::{Names, names},
-    context::{Context as NamedContext, Pem, current_context},
+    context::{Context as NamedContext, Learned, Pem, add_missing, current_context},
     failure::{hinted, usage},
 };
 use anyhow::Result;
@@ -52,6 +54,11 @@ pub(crate) const DEV_SOCKET: &str = "/run/shoal-dev/shoal.sock";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Host {
     Socket(PathBuf),
+    Ssh {
+        /// The first that responds is used.
+        destinations: Vec<ssh::Destination>,
+        context: Option<String>,
+    },
     Tcp {
         /// The managers' `host:port` addresses, starting with the one that the user specified.
         addresses: Vec<String>,
@@ -73,12 +80,15 @@ pub(crate) struct TlsFiles {
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct HostArgs {
-    /// Daemon to connect to: unix:///path or tcp://host:2377 [env: SHOAL_HOST]
+    /// Daemon to connect to: unix:///path, tcp://host:2377 or ssh://user@host [env: SHOAL_HOST]
     #[arg(short = 'H', long, value_name = "HOST", conflicts_with = "context")]
     pub(crate) host: Option<String>,
     /// Context to use (see `shoal context ls`) [env: SHOAL_CONTEXT]
     #[arg(long, value_name = "NAME", add = names(Names::Contexts))]
     pub(crate) context: Option<String>,
+    /// Target of the project in the current folder, or a context; may also follow the command
+    #[arg(long, value_name = "TARGET", conflicts_with_all = ["host", "context"])]
+    pub(crate) to: Option<String>,
     /// Path to the cluster's root CA certificate, for tcp://
     #[arg(long, value_name = "FILE")]
     tlscacert: Option<PathBuf>,
@@ -107,33 +117,37 @@ impl HostArgs {
             files.cert = files.cert.or(context.cert);
             files.key = files.key.or(context.key);
             let mut host = parse_host(&context.host, files)?;
-            if let Host::Tcp {
-                addresses,
-                context: from,
-                ..
-            } = &mut host
-            {
-                let others = context
-                    .managers
-                    .into_iter()
-                    .filter(|other| !addresses.contains(other));
-                let others: Vec<_> = others.collect();
-                addresses.extend(others);
-                *from = Some(name);
+            let learned = Learned::Managers.read(&name);
+            match &mut host {
+                Host::Tcp {
+                    addresses,
+                    context: from,
+                    ..
+                } => {
+                    add_missing(addresses, context.managers.into_iter().chain(learned));
+                    *from = Some(name);
+                }
+                Host::Ssh {
+                    destinations,
+                    context: from,
+                } => {
+                    let given = std::mem::replace(
+                        destinations,
+                        learned.iter().filter_map(|it| it.parse().ok()).collect(),
+                    );
+                    add_missing(destinations, given);
+                    *from = Some(name);
+                }
+                Host::Socket(_) => {}
             }
             return Ok(host);
         }
-        if let Some(run) = env::var_os("SHOAL_RUN_DIR") {
-            return Ok(Host::Socket(PathBuf::from(run).join("shoal.sock")));
-        }
-        let installed = Path::new(SOCKET);
-        let dev = Path::new(DEV_SOCKET);
-        let chosen = if !installed.exists() && dev.exists() {
-            dev
-        } else {
-            installed
-        };
-        Ok(Host::Socket(chosen.to_owned()))
+        Ok(Host::Socket(local::socket()))
+    }
+
+    /// Returns whether nothing selects a daemon, so that the local one is meant.
+    pub(crate) fn is_default(&self) -> bool {
+        self.selected_host().or_else(|| self.selected_context()).is_none()
     }
 }
 
@@ -158,7 +172,7 @@ fn env_var(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Parses `unix:///path`, `/path`, or a comma-separated list of `tcp://host:port` and `host:port`.
+/// Parses `unix:///path`, `/path`, or a comma-separated list of `[tcp://]host:port` or of `ssh://user@host:port`.
 fn parse_host(text: &str, files: TlsFiles) -> Result<Host> {
     if let Some(path) = text
         .strip_prefix("unix://")
@@ -167,6 +181,16 @@ fn parse_host(text: &str, files: TlsFiles) -> Result<Host> {
         if path.starts_with('/') {
             return Ok(Host::Socket(path.into()));
         }
+    } else if text.starts_with("ssh://") {
+        let destinations = text
+            .split(',')
+            .map(str::parse)
+            .collect::<Result<_, String>>()
+            .map_err(usage)?;
+        return Ok(Host::Ssh {
+            destinations,
+            context: None,
+        });
     } else if let Some(addresses) = text.split(',').map(parse_address).collect() {
         return Ok(Host::Tcp {
             addresses,
@@ -271,11 +295,18 @@ impl Connection {
         let token = env_var("SHOAL_TOKEN");
         let (transport, daemon) = match host {
             // The socket would ignore the token and grant an administrator's rights.
-            Host::Socket(_) if token.is_some() => {
+            Host::Socket(_) | Host::Ssh { .. } if token.is_some() => {
                 return Err(usage(
                     "SHOAL_TOKEN needs a manager's address: set SHOAL_HOST=tcp://HOST:2377",
                 ));
             }
+            Host::Ssh {
+                destinations,
+                context,
+            } => (
+                Transport::Socket(Box::pin(ssh::connect(destinations, context.as_deref())).await?),
+                "the server".to_owned(),
+            ),
             Host::Socket(path) => (Transport::Socket(socket(path).await?), path.display().to_string()),
             Host::Tcp {
                 addresses,
@@ -292,7 +323,7 @@ impl Connection {
         Ok(Self {
             channel: SlowNotice::new(transport, daemon),
             node: None,
-            is_remote: matches!(host, Host::Tcp { .. }),
+            is_remote: !matches!(host, Host::Socket(_)),
         })
     }
 

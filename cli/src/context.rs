@@ -22,7 +22,7 @@ pub(crate) struct Context {
     pub(crate) ca: Option<Pem>,
     pub(crate) cert: Option<Pem>,
     pub(crate) key: Option<Pem>,
-    /// The last known `host:port` addresses of the managers. Any of them can be used.
+    /// Further `host:port` addresses of managers. Any of them can be used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) managers: Vec<String>,
 }
@@ -125,26 +125,64 @@ impl Context {
         if path.exists() {
             bail!("there is a context {name:?} already; `shoal context rm {name}` removes it");
         }
+        Learned::forget_all(name)?;
         write_private(&path, &self.to_toml()?)?;
         Ok(path)
     }
 }
 
-/// Saves the managers' addresses in a context.
-pub(crate) fn save_managers(name: &str, managers: &[String]) -> Result<()> {
-    let path = context_path(name)?;
-    let display = path.display();
-    let text =
-        read_commented(&path, CommentStyle::Trailing).with_context(|| format!("cannot read {display}"))?;
-    let mut context = Context::parse(&text)?;
-    if context.managers == managers {
-        return Ok(());
+/// A list that the client keeps beside a context, so that it never rewrites what the user has given.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Learned {
+    /// Addresses of managers, or their SSH destinations.
+    Managers,
+    /// The SSH destinations of all nodes that `cluster setup` has seen.
+    Servers,
+}
+
+impl Learned {
+    pub(crate) fn read(self, context: &str) -> Vec<String> {
+        let text = self
+            .path(context)
+            .and_then(|it| Ok(read_text(it)?))
+            .unwrap_or_default();
+        text.split_whitespace().map(str::to_owned).collect()
     }
-    context.managers = managers.to_vec();
-    // Replace the file atomically. The PID keeps concurrent commands from sharing a temporary file.
-    let staged = path.with_extension(format!("new-{}", std::process::id()));
-    write_private(&staged, &context.to_toml()?)?;
-    fs::rename(&staged, &path).with_context(|| format!("cannot replace {display}"))
+
+    pub(crate) fn save(self, context: &str, lines: &[String]) -> Result<()> {
+        if self.read(context) == lines {
+            return Ok(());
+        }
+        let path = self.path(context)?;
+        // Replace the file atomically. The PID keeps concurrent commands from sharing a temporary file.
+        let staged = path.with_extension(format!("new-{}", std::process::id()));
+        write_private(&staged, &(lines.join("\n") + "\n"))?;
+        fs::rename(&staged, &path).with_context(|| format!("cannot replace {}", path.display()))
+    }
+
+    fn path(self, context: &str) -> Result<PathBuf> {
+        Ok(context_path(context)?.with_extension(match self {
+            Self::Managers => "managers",
+            Self::Servers => "servers",
+        }))
+    }
+
+    fn forget_all(context: &str) -> Result<()> {
+        let paths = [Self::Managers.path(context)?, Self::Servers.path(context)?];
+        Ok(paths
+            .iter()
+            .filter(|it| it.exists())
+            .try_for_each(fs::remove_file)?)
+    }
+}
+
+/// Appends the items that `list` lacks.
+pub(crate) fn add_missing<T: PartialEq>(list: &mut Vec<T>, items: impl IntoIterator<Item = T>) {
+    for item in items {
+        if !list.contains(&item) {
+            list.push(item);
+        }
+    }
 }
 
 /// Returns the context set by `context use`, if any.
@@ -178,6 +216,7 @@ pub(crate) fn remove(name: &str) -> Result<()> {
     if current_context().as_deref() == Some(name) {
         set_current_context(None)?;
     }
+    Learned::forget_all(name)?;
     let path = context_path(name)?;
     fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
 }
@@ -222,7 +261,7 @@ pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
         .with_context(|| format!("cannot write {display}"))
 }
 
-fn context_path(name: &str) -> Result<PathBuf> {
+pub(crate) fn context_path(name: &str) -> Result<PathBuf> {
     let valid = name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name
             .chars()

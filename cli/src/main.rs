@@ -26,7 +26,7 @@ mod terminal;
 mod units;
 mod view;
 
-use clap::Parser as _;
+use clap::FromArgMatches as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -36,7 +36,9 @@ fn main() -> ExitCode {
         Ok(true) => return ExitCode::SUCCESS,
         Err(error) => return finish(Err(error)),
     }
-    let arguments = match args::Arguments::try_parse_from(argv::insert_separator(std::env::args_os())) {
+    let words = argv::insert_separator(argv::hoist_target(std::env::args_os().collect()));
+    let matches = args::groups::command().try_get_matches_from(words);
+    let arguments = match matches.and_then(|mut it| args::Arguments::from_arg_matches_mut(&mut it)) {
         Ok(arguments) => arguments,
         Err(error) => return report_parse_error(&error),
     };

@@ -25,6 +25,7 @@ use crate::{
     render::render,
     report::{Diagnostic, Report, Severity},
     service::{self, Build, Scope},
+    targets::{self, Target},
     traefik,
     tree::{Directive, Entry, Location, Node, Value},
     volumes, volumes_from,
@@ -114,6 +115,13 @@ pub trait Files {
 pub struct Loaded {
     /// The stack, if there were no errors.
     pub stack: Option<StackSpec>,
+    /// The stack's name. Like the targets, it is also known without interpolation.
+    pub name: Option<String>,
+    pub targets: BTreeMap<String, Target>,
+    /// The cluster's names of the declared volumes that are not external.
+    pub own_volumes: BTreeSet<String>,
+    /// The services that have `restart` or `deploy.restart_policy`.
+    pub with_restart: BTreeSet<String>,
     /// Build settings by service.
     pub builds: BTreeMap<String, Build>,
     /// Images of services with `pull_policy: never`.
@@ -161,6 +169,7 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
         environment.set_project_name(reader.report, at, project);
     }
     let mut loaded = Loaded {
+        name: project.or_else(|| options.default_name.clone()),
         project_dir: options.project_dir.clone(),
         remove_orphans: environment.removes_orphans(reader.report, at),
         ..Loaded::default()
@@ -170,7 +179,10 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
         name,
     };
     if let Some(mut tree) = merge_files(options, &environment, trees, (&mut reader, &mut *files)) {
-        traefik::translate(&mut reader, &mut tree, options.traefik_labels);
+        loaded.targets = targets::take(&mut reader, &mut tree);
+        if options.traefik_labels || !options.skip_interpolation {
+            traefik::translate(&mut reader, &mut tree, options.traefik_labels);
+        }
         if let Some(name) = selection.name.as_ref().filter(|_| !options.skip_interpolation) {
             set_name(&mut tree, name, options.name.is_none());
         }
@@ -394,7 +406,13 @@ fn read_stack(
     loaded.writable_binds = writable_binds.take();
     let names = services.iter().map(|(name, _)| (*name).to_owned());
     loaded.inactive_services = names.filter(|name| !stack.services.contains_key(name)).collect();
-    loaded.with_update_config = service::with_update_config(&services);
+    loaded.with_update_config = service::with_any(&services, &["deploy.update_config"]);
+    loaded.with_restart = service::with_any(&services, &["restart", "deploy.restart_policy"]);
+    loaded.own_volumes = volumes
+        .values()
+        .filter(|it| !it.is_external)
+        .map(|it| it.name.clone())
+        .collect();
     loaded.never_pulled = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
     links::add_container_aliases(reader, &services, &mut stack);
     links::resolve(reader, &services, &mut stack);

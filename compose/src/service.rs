@@ -330,14 +330,13 @@ pub(crate) fn has_template(text: &str) -> bool {
     text.split_once("{{").is_some_and(|(_, rest)| rest.contains("}}"))
 }
 
-/// Returns the names of the services that have `deploy.update_config`.
-pub(crate) fn with_update_config(services: &[(&str, Field<'_>)]) -> BTreeSet<String> {
+/// Returns the services that set one of these paths.
+pub(crate) fn with_any(services: &[(&str, Field<'_>)], paths: &[&str]) -> BTreeSet<String> {
     let configured = services.iter().filter(|(_, service)| {
-        let config = service
-            .node
-            .get("deploy")
-            .and_then(|deploy| deploy.get("update_config"));
-        config.is_some_and(|config| !config.is_null())
+        let mut found = paths
+            .iter()
+            .filter_map(|path| path.split('.').try_fold(service.node, |node, key| node.get(key)));
+        found.any(|it| !it.is_null())
     });
     configured.map(|(name, _)| (*name).to_owned()).collect()
 }

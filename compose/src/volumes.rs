@@ -19,6 +19,7 @@ pub(crate) struct Volume {
     pub(crate) driver: VolumeDriver,
     pub(crate) labels: Labels,
     pub(crate) backup: Option<BackupPolicy>,
+    pub(crate) is_external: bool,
 }
 
 /// Reads the top-level `volumes`. Relative host directories are resolved against `project_dir`.
@@ -30,17 +31,16 @@ pub(crate) fn volumes(
     let mut volumes = BTreeMap::new();
     for (name, inner) in reader.named_entries(field) {
         let mut volume = Volume::default();
-        let mut external = false;
         for (key, value) in reader.entries(&inner, keys::VOLUME) {
             match key {
                 "name" => volume.name = reader.text(&value).unwrap_or_default(),
                 "external" if value.is_mapping() => {
-                    external = true;
+                    volume.is_external = true;
                     for (_, name) in reader.entries(&value, keys::EXTERNAL) {
                         volume.name = reader.text(&name).unwrap_or_default();
                     }
                 }
-                "external" => external = reader.boolean(&value).unwrap_or_default(),
+                "external" => volume.is_external = reader.boolean(&value).unwrap_or_default(),
                 "driver_opts" => volume.driver.options = reader.plain_pairs(&value),
                 "labels" => volume.labels = reader.plain_pairs(&value),
                 keys::EXTENSION => volume.backup = backups::policy(reader, &value),
@@ -61,7 +61,7 @@ pub(crate) fn volumes(
                 "only volumes on a node's own disk can be backed up, not those of a plugin or a file server",
             );
         }
-        if external {
+        if volume.is_external {
             if volume.driver != VolumeDriver::default() {
                 reader.error(
                     &inner,
@@ -75,7 +75,7 @@ pub(crate) fn volumes(
             );
         }
         if volume.name.is_empty() {
-            volume.name = if external {
+            volume.name = if volume.is_external {
                 name.to_owned()
             } else {
                 format!("{stack}_{name}")

@@ -30,7 +30,10 @@ pub fn matches(view: &StoreView, spec: &FloatingSpec, node: &Node) -> bool {
     of_routes
         .into_iter()
         .chain([&spec.nodes])
-        .chain(view.service_by_name(&spec.hook).map(|it| &it.spec.task.placement.constraints))
+        .chain(
+            view.service_by_name(&spec.hook)
+                .map(|it| &it.spec.task.placement.constraints),
+        )
         .flat_map(|it| constraint::parse_all(it))
         .all(|it| it.matches(node))
         && node

@@ -80,7 +80,12 @@ impl AddressKeeper {
     pub(crate) async fn find_holder(&self, it: &Assignment) -> Result<NodeId, String> {
         let view = self.handle.view();
         let mut candidates = floating::candidates(&view, &it.state.spec);
-        if let Some(holder) = it.state.holder.as_ref().filter(|_| !it.state.spec.hook.is_empty()) {
+        if let Some(holder) = it
+            .state
+            .holder
+            .as_ref()
+            .filter(|_| !it.state.spec.hook.is_empty())
+        {
             // Take turns, so that each node's hook is tried.
             candidates.sort_by_key(|node| (node.id <= *holder, node.id.clone()));
         }
@@ -215,7 +220,14 @@ impl AddressKeeper {
                 && let Ok(node) = self.find_holder(it).await
                 && it.state.holder.as_ref() != Some(&node)
             {
-                self.propose(it.address, AddressChange::Assign { generation: it.state.generation, node }).await;
+                self.propose(
+                    it.address,
+                    AddressChange::Assign {
+                        generation: it.state.generation,
+                        node,
+                    },
+                )
+                .await;
             }
             sleep(pause).await;
         }

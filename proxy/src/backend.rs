@@ -118,12 +118,19 @@ impl Backend {
     }
 
     /// Returns a connection, or pauses the backend if there is none.
-    pub(crate) async fn lease(self: Arc<Self>, host: &[u8], is_repeatable: bool, now: Instant) -> Option<Lease> {
+    pub(crate) async fn lease(
+        self: Arc<Self>,
+        host: &[u8],
+        is_repeatable: bool,
+        now: Instant,
+    ) -> Option<Lease> {
         let sender = {
             let mut state = lock(&self.state);
             state.in_flight += 1;
             let is_usable = |(sender, since): &(Sender, Instant)| {
-                (is_repeatable || now - *since < SAFE_IDLE) && sender.is_ready() && !matches!(sender, Sender::Https(_, it) if **it != *host)
+                (is_repeatable || now - *since < SAFE_IDLE)
+                    && sender.is_ready()
+                    && !matches!(sender, Sender::Https(_, it) if **it != *host)
             };
             let usable = state.idle.iter().rposition(is_usable);
             // The new connection replaces an idle one, which may hold the only free worker of a simple server.

@@ -19,8 +19,13 @@ pub(crate) type Encoded = Either<ResponseBody, Pin<Box<CompressionBody<ResponseB
 pub(crate) async fn encode(mut response: Response<ResponseBody>, accepted: HeaderValue) -> Response<Encoded> {
     if !is_compressible(&response) {
         // These update a cached response, which may be compressed.
-        if matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED) {
-            response.headers_mut().append(header::VARY, header::ACCEPT_ENCODING.into());
+        if matches!(
+            response.status(),
+            StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED
+        ) {
+            response
+                .headers_mut()
+                .append(header::VARY, header::ACCEPT_ENCODING.into());
         }
         return response.map(Either::Left);
     }

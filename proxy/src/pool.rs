@@ -159,7 +159,12 @@ impl Pool {
     }
 
     /// Returns a connection to a task, preferably the one that the sticky `cookie` names.
-    pub(crate) async fn lease(&self, cookie: Option<&str>, host: &[u8], is_repeatable: bool) -> Result<Lease, Refusal> {
+    pub(crate) async fn lease(
+        &self,
+        cookie: Option<&str>,
+        host: &[u8],
+        is_repeatable: bool,
+    ) -> Result<Lease, Refusal> {
         let (start, mut place) = (Instant::now(), None);
         let (mut now, mut deadline) = (start, start + MAX_HOLD);
         while now < deadline {
@@ -200,7 +205,13 @@ impl Pool {
             .by_cookie
             .values()
             .find(|backend| backend.is_unreachable())
-            .map(|it| if it.protocol == RouteProtocol::Https { " with TLS 1.2 or 1.3" } else { "" })
+            .map(|it| {
+                if it.protocol == RouteProtocol::Https {
+                    " with TLS 1.2 or 1.3"
+                } else {
+                    ""
+                }
+            })
             .map(|how| shoal_core::routes::describe_unreachable(name, port) + how)
     }
 

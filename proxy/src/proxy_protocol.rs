@@ -23,7 +23,9 @@ pub(crate) async fn read(stream: &mut TcpStream, peer: IpAddr) -> Option<(IpAddr
             (v2::Command::Proxy, v2::Addresses::IPv6(it)) => it.source_address.into(),
             _ => peer,
         };
-        let has_tls = |it: v2::TypeLengthValue<'_>| it.kind == v2::Type::SSL as u8 && it.value.first().is_some_and(|flags| flags & 1 == 1);
+        let has_tls = |it: v2::TypeLengthValue<'_>| {
+            it.kind == v2::Type::SSL as u8 && it.value.first().is_some_and(|flags| flags & 1 == 1)
+        };
         return Some((address, header.tlvs().map_while(Result::ok).any(has_tls)));
     }
     while bytes.starts_with(b"PROXY ") && !bytes.ends_with(b"\n") && bytes.len() < MAX_LINE_BYTES {

@@ -99,9 +99,10 @@ async fn accept(
                         .iter()
                         .any(|it| it.contains(&address))
                     {
-                        (address, had_tls) = timeout(FIRST_REQUEST_TIMEOUT, proxy_protocol::read(&mut stream, address))
-                            .await
-                            .ok()??;
+                        (address, had_tls) =
+                            timeout(FIRST_REQUEST_TIMEOUT, proxy_protocol::read(&mut stream, address))
+                                .await
+                                .ok()??;
                     }
                     negotiate(
                         Arc::new(Client::new(proxy, address, had_tls || acceptor.is_some(), permit)),

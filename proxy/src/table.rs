@@ -264,8 +264,17 @@ fn dashboard_site(old: &Table, config: &ProxyConfig) -> Site {
 /// Returns a host's chain and key. Until its own are issued, those of its wildcard serve.
 fn pem_of<'a>(config: &'a ProxyConfig, spec: &HttpRoute) -> Option<&'a shoal_core::model::SecretText> {
     config.credentials.get(&certificate_key(spec)).or_else(|| {
-        let host = format!("*.{}", spec.host.split_once('.').filter(|_| spec.host != config.dashboard_host)?.1);
-        config.credentials.get(&certificate_key(&HttpRoute { host, ..HttpRoute::default() }))
+        let host = format!(
+            "*.{}",
+            spec.host
+                .split_once('.')
+                .filter(|_| spec.host != config.dashboard_host)?
+                .1
+        );
+        config.credentials.get(&certificate_key(&HttpRoute {
+            host,
+            ..HttpRoute::default()
+        }))
     })
 }
 
@@ -273,9 +282,7 @@ fn pem_of<'a>(config: &'a ProxyConfig, spec: &HttpRoute) -> Option<&'a shoal_cor
 fn certificate(old: &Table, config: &ProxyConfig, spec: &HttpRoute) -> Arc<Certificate> {
     let site = old.sites.get(&spec.host);
     let before = site.and_then(|site| pem_of(&old.config, site.first()));
-    if let Some(pem) = pem_of(config, spec)
-        .filter(|pem| Some(*pem) != before)
-    {
+    if let Some(pem) = pem_of(config, spec).filter(|pem| Some(*pem) != before) {
         match Certificate::parse(&pem.0) {
             Ok(certificate) => return Arc::new(certificate),
             Err(error) => tracing::warn!(host = spec.host, %error, "cannot use a certificate"),

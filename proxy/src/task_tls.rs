@@ -31,8 +31,15 @@ static CONFIG: LazyLock<Result<Arc<ClientConfig>, Error>> = LazyLock::new(|| {
 #[derive(Debug)]
 struct AnyCertificate;
 
-pub(crate) async fn connect(stream: TaskStream, address: IpAddr, host: &[u8]) -> io::Result<TlsStream<TaskStream>> {
-    let name = host.split(|it| *it == b':').next().and_then(|it| ServerName::try_from(it).ok());
+pub(crate) async fn connect(
+    stream: TaskStream,
+    address: IpAddr,
+    host: &[u8],
+) -> io::Result<TlsStream<TaskStream>> {
+    let name = host
+        .split(|it| *it == b':')
+        .next()
+        .and_then(|it| ServerName::try_from(it).ok());
     TlsConnector::from(CONFIG.clone().map_err(io::Error::other)?)
         .connect(name.map_or(address.into(), |it| it.to_owned()), stream)
         .await
@@ -69,7 +76,9 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let mut schemes = default_provider().signature_verification_algorithms.supported_schemes();
+        let mut schemes = default_provider()
+            .signature_verification_algorithms
+            .supported_schemes();
         schemes.extend([SignatureScheme::ECDSA_NISTP521_SHA512, SignatureScheme::ED448]);
         schemes
     }

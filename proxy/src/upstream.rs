@@ -46,8 +46,13 @@ pub(crate) async fn send(
     let may_switch = request.headers().contains_key(header::UPGRADE);
     for _ in 0..MAX_ATTEMPTS {
         (exchange.lease, exchange.trial, exchange.error) = (None, None, None);
-        let host = request.headers().get(header::HOST).map_or(&[][..], HeaderValue::as_bytes);
-        let lease = exchange.lease.insert(pool.lease(cookie, host, is_repeatable).await?);
+        let host = request
+            .headers()
+            .get(header::HOST)
+            .map_or(&[][..], HeaderValue::as_bytes);
+        let lease = exchange
+            .lease
+            .insert(pool.lease(cookie, host, is_repeatable).await?);
         adapt(&mut request, lease.backend.protocol)
             .ok_or(Refusal(StatusCode::BAD_REQUEST, "the URL is invalid"))?;
         exchange.trial = pool

@@ -3,7 +3,7 @@
 //! `shoal volume backup` and `shoal cluster backup` create them.
 
 pub(crate) mod location;
-mod store;
+pub(super) mod store;
 
 use super::{Client, multi::for_each_name, now, request_id, volume::follow::follow};
 use crate::{
@@ -14,6 +14,25 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
+use shoal_core::model::{BackupPolicy, Retention};
+use std::time::Duration;
+
+/// The store that `cluster setup` creates, and that `up` uses for a stack without a policy.
+pub(super) const DEFAULT_STORE: &str = "default";
+
+pub(super) fn default_policy() -> BackupPolicy {
+    BackupPolicy {
+        every: Some(Duration::from_secs(24 * 3600)),
+        keep: Retention {
+            last: 3,
+            daily: 7,
+            weekly: 4,
+            monthly: 6,
+            ..Retention::default()
+        },
+        ..BackupPolicy::new(DEFAULT_STORE.to_owned())
+    }
+}
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]

@@ -18,10 +18,13 @@ mod restore;
 mod resume;
 mod rotate_keys;
 mod routing;
+mod servers;
 mod settings;
+mod setup;
 mod unlock;
 mod unlock_key;
 mod update;
+mod upgrade;
 
 pub(crate) use join_token::RoleArg;
 
@@ -35,6 +38,10 @@ use shoal_core::model::AddressPools;
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub(crate) enum ClusterCommand {
+    /// Install Shoal on servers through SSH and form a cluster; repeat it to resume, or to add servers
+    Setup(Box<setup::SetupArgs>),
+    /// Install another release on all servers through SSH, one at a time
+    Upgrade(upgrade::UpgradeArgs),
     /// Initialize a cluster with this node as its first manager
     #[command(after_help = examples::CLUSTER_INIT)]
     Init(Box<init::InitArgs>),
@@ -77,6 +84,8 @@ pub(crate) enum ClusterCommand {
 
 pub(crate) async fn run(client: &Client, command: ClusterCommand) -> Result<()> {
     match command {
+        ClusterCommand::Setup(args) => Box::pin(setup::run(*args)).await,
+        ClusterCommand::Upgrade(args) => Box::pin(upgrade::run(client, args)).await,
         ClusterCommand::Init(args) => init::run(client, *args).await,
         ClusterCommand::Join(args) => join::run(client, args).await,
         ClusterCommand::JoinToken(args) => join_token::run(client, args).await,

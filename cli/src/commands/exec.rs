@@ -4,10 +4,13 @@
 
 use super::{
     Client,
+    port_forward::find_task,
+    service::get_service,
     session::{self, SessionEnd, SessionOptions},
 };
 use crate::{
     complete::{Names, names},
+    connect::Connection,
     failure::usage,
     spec::Pair,
     terminal,
@@ -36,9 +39,9 @@ pub(crate) struct ExecArgs {
     /// Working directory inside the container
     #[arg(short, long, value_name = "DIRECTORY")]
     workdir: Option<String>,
-    /// Task: SERVICE.SLOT, an ID or an ID prefix
+    /// Task: SERVICE.SLOT, an ID or an ID prefix; a service stands for one of its running tasks
     #[arg(add = names(Names::Tasks))]
-    task: String,
+    pub(crate) task: String,
     /// Command to run, with its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
@@ -61,7 +64,7 @@ pub(crate) async fn run(client: &Client, args: ExecArgs) -> Result<()> {
         })
         .collect();
     let start = v1::ExecStart {
-        task: args.task.clone(),
+        task: choose_task(&connection, &args.task).await?,
         options: Some(v1::ExecOptions {
             id: String::new(),
             command: args.command.clone(),
@@ -88,4 +91,26 @@ pub(crate) async fn run(client: &Client, args: ExecArgs) -> Result<()> {
         SessionEnd::Detached => Ok(()),
         SessionEnd::Interrupted(exit) => Err(exit.into()),
     }
+}
+
+/// Returns a running task if `reference` names a service and no task.
+async fn choose_task(connection: &Connection, reference: &str) -> Result<String> {
+    // A slot or a whole ID needs no request.
+    if reference.contains('.') || reference.parse::<shoal_core::model::TaskId>().is_ok() {
+        return Ok(reference.to_owned());
+    }
+    let task = connection
+        .control()
+        .get_task(v1::GetTaskRequest {
+            reference: reference.to_owned(),
+        })
+        .await;
+    if task.is_err_and(|it| it.code() == tonic::Code::NotFound)
+        && get_service(connection, reference)
+            .await
+            .is_ok_and(|it| it.spec.name == reference && it.spec.own.is_none())
+    {
+        return Ok(find_task(connection, reference).await?.id.to_string());
+    }
+    Ok(reference.to_owned())
 }

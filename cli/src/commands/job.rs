@@ -75,6 +75,20 @@ pub(crate) struct JobArg {
     reference: String,
 }
 
+impl JobCommand {
+    pub(super) fn reference(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Ls(_) => None,
+            Self::Run { job, .. }
+            | Self::History { job, .. }
+            | Self::Logs { job, .. }
+            | Self::Stop(job)
+            | Self::Suspend(job)
+            | Self::Resume(job) => Some(&mut job.reference),
+        }
+    }
+}
+
 pub(crate) async fn run(client: &Client, command: JobCommand) -> Result<()> {
     let connection = client.connect().await?;
     let (job, action) = match command {

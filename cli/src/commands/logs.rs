@@ -2,6 +2,8 @@
 //!
 //! A container's standard error goes to standard error, in order with its standard output.
 
+pub(super) mod stack;
+
 use super::{Client, now};
 use crate::{
     complete::{Names, names},
@@ -21,7 +23,7 @@ use std::{collections::BTreeMap, io::Write};
 pub(crate) struct LogsArgs {
     /// Task ID or ID prefix
     #[arg(add = names(Names::Tasks))]
-    task: String,
+    pub(crate) task: String,
     #[command(flatten)]
     options: LogOptions,
 }
@@ -97,6 +99,24 @@ pub(crate) async fn run(client: &Client, args: LogsArgs) -> Result<()> {
 }
 
 impl LogOptions {
+    fn request(&self, source: Of) -> v1::LogsRequest {
+        v1::LogsRequest {
+            of: Some(source),
+            cursors: Default::default(),
+            include_removed: true,
+            options: Some(v1::LogOptions {
+                follow: self.follow,
+                tail: self.tail.0,
+                since: self.since.map(|time| time.0),
+                until: self.until.map(|time| time.0),
+                stdout: self.stdout,
+                stderr: self.stderr,
+                grep: self.grep.clone(),
+                details: self.details,
+            }),
+        }
+    }
+
     /// Rejects an empty time range. Called before connecting.
     pub(crate) fn check(&self) -> Result<()> {
         match (self.since, self.until) {
@@ -116,48 +136,52 @@ pub(crate) async fn show(
 ) -> Result<()> {
     options.check()?;
     let connection = client.connect().await?;
-    let request = v1::LogsRequest {
-        of: Some(source),
-        cursors: Default::default(),
-        include_removed: true,
-        options: Some(v1::LogOptions {
-            follow: options.follow,
-            tail: options.tail.0,
-            since: options.since.map(|time| time.0),
-            until: options.until.map(|time| time.0),
-            stdout: options.stdout,
-            stderr: options.stderr,
-            grep: options.grep.clone(),
-            details: options.details,
-        }),
-    };
+    let request = options.request(source);
     let open = |request| {
         let mut logs = connection.logs();
         async move { logs.stream(request).await }
     };
     let mut reader = LogReader::open(request, open).await.map_err(rpc_error)?;
-    let mut writer = Writer {
-        prefix,
-        timestamps: options.timestamps,
-        width: 0,
-        partial: None,
-    };
-    let mut notices = Notices::default();
+    let mut printer = Printer::new(prefix, options);
     while let Some(response) = reader.next().await.map_err(rpc_error)? {
-        match response.response {
+        printer.print(response.response)?;
+    }
+    Ok(())
+}
+
+struct Printer {
+    writer: Writer,
+    notices: Notices,
+}
+
+impl Printer {
+    fn new(prefix: PrefixOptions, options: &LogOptions) -> Self {
+        Self {
+            writer: Writer {
+                prefix,
+                timestamps: options.timestamps,
+                width: 0,
+                partial: None,
+            },
+            notices: Notices::default(),
+        }
+    }
+
+    fn print(&mut self, response: Option<Response>) -> Result<()> {
+        match response {
             Some(Response::Lines(lines)) => {
-                notices.recovered(&lines.node_name);
-                writer.lines(&lines)?;
+                self.notices.recovered(&lines.node_name);
+                self.writer.lines(&lines)?;
             }
             Some(Response::Notice(notice)) => {
-                if let Some(text) = notices.text(notice) {
+                if let Some(text) = self.notices.text(notice) {
                     note_line(&text);
                 }
             }
             None => {}
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// The last notice of each node. A node that fails causes the same notice for each of its tasks.

@@ -39,7 +39,7 @@ pub(crate) struct PortForwardArgs {
     address: IpAddr,
     /// Service, task (such as web.2) or container
     #[arg(add = names(Names::Services))]
-    target: String,
+    pub(crate) target: String,
     /// Port of the container, optionally after the local port; :PORT picks a free local port
     #[arg(value_name = "[LOCAL:]PORT", required = true, value_parser = parse_ports)]
     ports: Vec<(u16, u16)>,
@@ -126,7 +126,7 @@ async fn forward(socket: TcpStream, client: &Client, target: &str, port: u16) ->
 }
 
 /// Returns the named task, or the service's first one. A task that is not healthy yet is the last resort.
-async fn find_task(connection: &Connection, target: &str) -> Result<Task> {
+pub(super) async fn find_task(connection: &Connection, target: &str) -> Result<Task> {
     let request = v1::ListTasksRequest {
         service: target.to_owned(),
         current_only: true,

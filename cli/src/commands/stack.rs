@@ -1,10 +1,9 @@
-//! `shoal stack …`.
-//!
-//! Only `deploy` and `config` read Compose files; the other commands identify stacks by name.
+//! `shoal stack …`, and `shoal up` and `down`, which find their stack in the current folder.
 
 mod build;
 mod config;
 mod deploy;
+pub(crate) mod down;
 mod history;
 mod ls;
 mod pause;
@@ -13,6 +12,7 @@ mod ps;
 mod rm;
 mod rollback;
 mod services;
+pub(crate) mod up;
 
 pub(crate) use ls::list_stacks;
 
@@ -33,6 +33,8 @@ pub(crate) enum StackCommand {
     Services(services::ServicesArgs),
     /// List the tasks of a stack
     Ps(ps::PsArgs),
+    /// Fetch the logs of all services of a stack, merged by time
+    Logs(super::logs::stack::StackLogsArgs),
     /// Print the final Compose file, after merging and interpolation
     #[command(after_help = examples::STACK_CONFIG)]
     Config(config::ConfigArgs),
@@ -56,6 +58,7 @@ pub(crate) async fn run(client: &Client, command: StackCommand) -> Result<()> {
         StackCommand::Ls(args) => ls::run(client, args).await,
         StackCommand::Services(args) => services::run(client, args).await,
         StackCommand::Ps(args) => ps::run(client, args).await,
+        StackCommand::Logs(args) => super::logs::stack::run(client, args).await,
         StackCommand::Config(args) => config::run(&args),
         StackCommand::History(args) => history::run(client, args).await,
         StackCommand::Rollback(args) => rollback::run(client, args).await,

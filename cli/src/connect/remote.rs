@@ -1,11 +1,14 @@
 //! Sends requests to a remote cluster, failing over between its managers.
 //!
 //! A request is retried only if it cannot take effect twice; writes carry a request ID so that managers can
-//! detect a repeat. Responses list the current managers, which are saved in the CLI context for the next
+//! detect a repeat. Responses list the current managers, which are saved beside the CLI context for the next
 //! command.
 
 use super::mark_first_try;
-use crate::{context::save_managers, output::note};
+use crate::{
+    context::{Learned, add_missing},
+    output::note,
+};
 use http_body_util::{BodyExt, Full};
 use shoal_api::{
     access::is_retryable,
@@ -150,15 +153,18 @@ impl Remote {
             return;
         };
         let addresses: Vec<String> = header.split(',').map(str::to_owned).collect();
-        if *self.0.managers.subscribe().borrow() == addresses {
+        // Keep the known ones: this client may be unable to reach the addresses that the managers use.
+        let mut all = self.0.managers.subscribe().borrow().clone();
+        if addresses.iter().all(|it| all.contains(it)) {
             return;
         }
-        if let Err(error) = save_managers(context, &addresses) {
+        if let Err(error) = Learned::Managers.save(context, &addresses) {
             note(&format!(
                 "Cannot update the manager addresses of the context {context}: {error:#}"
             ));
         }
-        self.0.managers.set(addresses);
+        add_missing(&mut all, addresses);
+        self.0.managers.set(all);
     }
 
     /// Locks the connection. Ignoring a poisoned lock is safe: each update is a single assignment.

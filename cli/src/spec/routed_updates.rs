@@ -35,16 +35,23 @@ pub(crate) fn set_default_update(spec: &mut ServiceSpec) {
     spec.update = update;
 }
 
+pub(crate) fn has_writable_data(spec: &ServiceSpec) -> bool {
+    spec.task
+        .container
+        .mounts
+        .iter()
+        .any(|mount| match &mount.source {
+            MountSource::Bind { .. } | MountSource::Volume { name: Some(_), .. } => !mount.read_only,
+            MountSource::Volume { name: None, .. }
+            | MountSource::Tmpfs { .. }
+            | MountSource::Image { .. } => false,
+        })
+}
+
 /// Returns whether an old and a new task of a slot can run together: they share no writable data, and need nothing of which a
 /// node may have too little.
 fn can_overlap(spec: &ServiceSpec) -> bool {
     let (task, container) = (&spec.task, &spec.task.container);
-    let has_data = container.mounts.iter().any(|mount| match &mount.source {
-        MountSource::Bind { .. } | MountSource::Volume { name: Some(_), .. } => !mount.read_only,
-        MountSource::Volume { name: None, .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => {
-            false
-        }
-    });
     let holds_ports = container.network == NetworkMode::Host
         || container.network_service.is_some()
         || spec.ports.iter().any(|port| port.mode == PortMode::Host)
@@ -54,7 +61,7 @@ fn can_overlap(spec: &ServiceSpec) -> bool {
             .any(|used| used.addresses != Addresses::default());
     let holds_devices =
         !container.devices.is_empty() || !container.cdi.is_empty() || !task.generic_reservations.is_empty();
-    !has_data && !holds_ports && !holds_devices && task.placement.max_replicas_per_node == 0
+    !has_writable_data(spec) && !holds_ports && !holds_devices && task.placement.max_replicas_per_node == 0
 }
 
 #[cfg(test)]

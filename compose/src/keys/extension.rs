@@ -8,6 +8,13 @@ pub(crate) const EXTENSION: &str = "x-shoal";
 /// At the top level, and of a volume.
 pub(crate) const DATA_EXTENSION: Keys = &[("backup", Supported)];
 
+pub(crate) const TARGET: Keys = &[
+    ("context", Supported),
+    ("env_file", Supported),
+    ("files", Supported),
+    ("stack", Supported),
+];
+
 pub(crate) const SERVICE_EXTENSION: Keys = &[
     ("autoscale", Supported),
     ("canary", Supported),

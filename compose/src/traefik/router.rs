@@ -86,9 +86,15 @@ pub(super) fn translate(
 
 /// Returns whether a router that redirects protects nothing, and another one with its rule serves HTTPS.
 fn only_redirects(options: &Options, chain: &[(&str, &Options)], labels: &ServiceLabels) -> bool {
-    let is_twin = |it: &Options| it.get("rule") == options.get("rule") && it.keys().any(|key| key.starts_with("tls") || key == "entrypoints");
+    let is_twin = |it: &Options| {
+        it.get("rule") == options.get("rule")
+            && it
+                .keys()
+                .any(|key| key.starts_with("tls") || key == "entrypoints")
+    };
     let mut keys = chain.iter().flat_map(|(_, it)| it.keys());
-    labels.routers.values().any(is_twin) && keys.all(|it| it.starts_with("redirectscheme.") || it.starts_with("headers."))
+    labels.routers.values().any(is_twin)
+        && keys.all(|it| it.starts_with("redirectscheme.") || it.starts_with("headers."))
 }
 
 /// Returns whether the router leads to a service of Traefik itself, such as its dashboard.

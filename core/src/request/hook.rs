@@ -78,8 +78,11 @@ pub(super) fn end(tx: &mut Transaction<'_>, name: &str) {
 /// Rejects a request after which the cluster's settings or addresses would name a job or secret that does not exist.
 pub(super) fn check_references(before: &StoreView, after: &StoreView) -> PlanResult<()> {
     if let Some(job) = pinned(after).difference(&pinned(before)).next() {
-        let message = format!("the hook {job:?} must run on any node, but a volume or a writable folder keeps it on one node");
-        return Err(Rejection::new(RejectionCode::Conflict, message).with_hint("use secrets, configs or read-only folders"));
+        let message = format!(
+            "the hook {job:?} must run on any node, but a volume or a writable folder keeps it on one node"
+        );
+        return Err(Rejection::new(RejectionCode::Conflict, message)
+            .with_hint("use secrets, configs or read-only folders"));
     }
     match missing(after).difference(&missing(before)).next() {
         Some(message) => Err(Rejection::new(RejectionCode::Conflict, message.clone())
@@ -96,7 +99,9 @@ fn pinned(view: &StoreView) -> BTreeSet<&str> {
         MountSource::Tmpfs { .. } | MountSource::Image { .. } => false,
     };
     let jobs = crate::floating::all(view).filter_map(|(_, it)| find(view, &it.spec.hook));
-    jobs.filter(|it| it.spec.task.container.mounts.iter().any(is_data)).map(|it| it.spec.name.as_str()).collect()
+    jobs.filter(|it| it.spec.task.container.mounts.iter().any(is_data))
+        .map(|it| it.spec.name.as_str())
+        .collect()
 }
 
 fn missing(view: &StoreView) -> BTreeSet<String> {

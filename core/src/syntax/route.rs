@@ -86,7 +86,9 @@ pub fn parse_route(text: &str) -> Result<HttpRoute, String> {
 }
 
 fn unquote(text: &str) -> &str {
-    text.strip_prefix('"').and_then(|it| it.strip_suffix('"')).unwrap_or(text)
+    text.strip_prefix('"')
+        .and_then(|it| it.strip_suffix('"'))
+        .unwrap_or(text)
 }
 
 impl HttpRoute {
@@ -139,8 +141,13 @@ impl RouteOptions {
         let expected = |what: &str| format!("expected {what}, found {value:?}");
         let add_header = |headers: &mut BTreeMap<String, String>| {
             let (name, text) = value.split_once(':').ok_or_else(|| expected("NAME: VALUE"))?;
-            match headers.insert(name.trim().to_ascii_lowercase(), text.trim_matches(' ').to_owned()) {
-                Some(_) => Err(format!("the header {name:?} is set twice; join its values with commas")),
+            match headers.insert(
+                name.trim().to_ascii_lowercase(),
+                text.trim_matches(' ').to_owned(),
+            ) {
+                Some(_) => Err(format!(
+                    "the header {name:?} is set twice; join its values with commas"
+                )),
                 None => Ok(()),
             }
         };

@@ -66,7 +66,10 @@ fn limits_apply_to_the_client_that_a_load_balancer_names() -> Result<()> {
     }
     let mut binary = rig.send("")?;
     binary.write_all(b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x14\xc0\0\x02\x03\x7f\0\0\x01\0\x01\0\x50\x20\0\x05\x01\0\0\0\0GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
-    assert_has(&read_message(&mut binary)?, &["X-Forwarded-For: 192.0.2.3\n", "Proto: https"]);
+    assert_has(
+        &read_message(&mut binary)?,
+        &["X-Forwarded-For: 192.0.2.3\n", "Proto: https"],
+    );
     assert!(rig.get("localhost/", "").is_err());
     Ok(())
 }
@@ -120,8 +123,15 @@ fn a_task_is_reached_over_tls() -> Result<()> {
 
 #[test]
 fn a_final_slash_does_not_avoid_a_protected_exact_path() -> Result<()> {
-    let rig = Rig::new(&["localhost:PORT", "localhost:PORT,exact_path=/admin,allow=192.0.2.1"])?;
-    for (path, status) in [("admin", "1.1 403"), ("admin/", "1.1 400"), ("admin/x", "1.1 200")] {
+    let rig = Rig::new(&[
+        "localhost:PORT",
+        "localhost:PORT,exact_path=/admin,allow=192.0.2.1",
+    ])?;
+    for (path, status) in [
+        ("admin", "1.1 403"),
+        ("admin/", "1.1 400"),
+        ("admin/x", "1.1 200"),
+    ] {
         assert_has(&rig.get(&format!("localhost/{path}"), "")?, &[status]);
     }
     Ok(())

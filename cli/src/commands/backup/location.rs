@@ -67,7 +67,14 @@ impl LocationArgs {
             .unwrap_or(DEFAULT_REGION.to_owned());
         bucket.virtual_host = self.virtual_host.unwrap_or(bucket.virtual_host);
         if let Some(path) = &self.keys_file {
-            let keys = parse_keys(&read_small(path)?).with_context(|| path.display().to_string())?;
+            let text = read_small(path)?;
+            if let Some(endpoint) = values(&text, "ENDPOINT_URL")
+                .first()
+                .filter(|_| bucket.endpoint.is_empty())
+            {
+                endpoint.trim_end_matches('/').clone_into(&mut bucket.endpoint);
+            }
+            let keys = parse_keys(&text).with_context(|| path.display().to_string())?;
             (bucket.access_key, bucket.secret_key) = keys;
         }
         if let Some(path) = &self.ca_file {
@@ -115,15 +122,19 @@ fn read_small(path: &Path) -> Result<String> {
     read().with_context(|| format!("cannot read {}", path.display()))
 }
 
+fn values<'a>(text: &'a str, wanted: &str) -> BTreeSet<&'a str> {
+    let values = text.lines().filter_map(|line| {
+        let (name, value) = line.trim().trim_start_matches("export ").split_once('=')?;
+        let name = name.trim().to_ascii_uppercase();
+        (name.trim_start_matches("AWS_") == wanted).then(|| value.trim().trim_matches(['"', '\'']))
+    });
+    values.filter(|value| !value.is_empty()).collect()
+}
+
 /// Parses the keys in a file of shell variables, or in AWS's or rclone's configuration. Errors never quote the file.
 fn parse_keys(text: &str) -> Result<(String, SecretText)> {
     let value = |wanted: &str| {
-        let values = text.lines().filter_map(|line| {
-            let (name, value) = line.trim().trim_start_matches("export ").split_once('=')?;
-            let name = name.trim().to_ascii_uppercase();
-            (name.trim_start_matches("AWS_") == wanted).then(|| value.trim().trim_matches(['"', '\'']))
-        });
-        let values: BTreeSet<&str> = values.filter(|value| !value.is_empty()).collect();
+        let values = values(text, wanted);
         match values.first() {
             Some(value) if values.len() == 1 => Ok((*value).to_owned()),
             _ => bail!("expected one line AWS_{wanted}=…, found {}", values.len()),

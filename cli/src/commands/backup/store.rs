@@ -195,13 +195,13 @@ async fn update(connection: &Connection, args: UpdateArgs) -> Result<()> {
     print(&format!("{}\n", args.name))
 }
 
-async fn stores(connection: &Connection) -> Result<Vec<BackupStore>> {
+pub(crate) async fn stores(connection: &Connection) -> Result<Vec<BackupStore>> {
     let response = connection.backups().list_stores(v1::ListStoresRequest {}).await;
     let stores = response.map_err(rpc_error)?.into_inner().stores.into_iter();
     Ok(stores.map(BackupStore::try_from).collect::<Result<_, _>>()?)
 }
 
-fn generate_password() -> Result<SecretText> {
+pub(crate) fn generate_password() -> Result<SecretText> {
     let mut bytes = [0; 20];
     getrandom::fill(&mut bytes).map_err(|error| anyhow!("cannot generate a password: {error}"))?;
     Ok(SecretText(

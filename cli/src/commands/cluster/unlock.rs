@@ -22,20 +22,20 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
         anyhow::bail!("this node is not locked");
     }
     let request = v1::UnlockRequest {
-        unlock_key: read_key()?,
+        unlock_key: read_secret("Unlock key:")?,
     };
     connection.bootstrap().unlock(request).await.map_err(rpc_error)?;
     print("This manager is unlocked.\n")
 }
 
-fn read_key() -> Result<String> {
+/// Reads a line without showing it.
+pub(super) fn read_secret(prompt: &str) -> Result<String> {
     let _hidden = if terminal::stdin_is_terminal() {
         let hidden = terminal::NoEchoGuard::new()?;
-        note("Unlock key:");
+        note(prompt);
         Some(hidden)
     } else {
         None
     };
-    read_line_from(std::io::stdin().lock(), MAX_LINE_BYTES)
-        .context("cannot read the unlock key from standard input")
+    read_line_from(std::io::stdin().lock(), MAX_LINE_BYTES).context("cannot read standard input")
 }

@@ -53,7 +53,8 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
     while let Some(pid) = daemon::running_pid(&dirs) {
         if wait_for_existing(&dirs, pid).await? {
             note(&format!("The cluster runs already (shoald, process {pid})."));
-            print_host_hint(client, &dirs);
+            give_socket_to_caller(&dirs);
+            print_host_hint(client, &dirs).await;
             if !args.open_host_port.is_empty() {
                 note(
                     "--open-host-port only applies when the daemon starts: run `shoal dev down`, then \
@@ -126,7 +127,8 @@ impl Launcher<'_> {
 
     async fn announce(&self) {
         note("The cluster is up: one node, manager and worker, on this machine only.");
-        print_host_hint(self.client, self.folders);
+        give_socket_to_caller(self.folders);
+        print_host_hint(self.client, self.folders).await;
         // Only warn: the daemon is running, and returning an error would leave it unsupervised.
         if let Err(error) = warn_if_pools_differ(self.folders, &self.args.pools).await {
             note(&format!("shoal: {error}"));
@@ -134,10 +136,34 @@ impl Launcher<'_> {
     }
 }
 
+/// Lets the user who has called sudo work without it.
+#[cfg(unix)]
+fn give_socket_to_caller(dirs: &DevDirs) {
+    let Some(user) = std::env::var("SUDO_UID")
+        .ok()
+        .and_then(|it| it.parse().ok())
+        .filter(|it| *it != 0)
+    else {
+        return;
+    };
+    match std::os::unix::fs::lchown(dirs.socket(), Some(user), None) {
+        Ok(()) => {
+            note("Your account can now use it without sudo. That equals root's access to this machine.")
+        }
+        Err(error) => note(&format!(
+            "shoal: other commands need sudo, because the socket's owner cannot be changed: {error}"
+        )),
+    }
+}
+
+#[cfg(not(unix))]
+fn give_socket_to_caller(_dirs: &DevDirs) {}
+
 /// Prints how to reach this daemon, unless other commands would find it by default.
-fn print_host_hint(client: &Client, dirs: &DevDirs) {
+async fn print_host_hint(client: &Client, dirs: &DevDirs) {
     let socket = dirs.socket();
-    if client.host.resolve().ok() != Some(Host::Socket(socket.clone())) {
+    let is_found = client.host.is_default() && crate::connect::local::cluster_socket().await == socket;
+    if !is_found && client.host.resolve().ok() != Some(Host::Socket(socket.clone())) {
         note(&format!(
             "Other commands reach it with: export SHOAL_HOST=unix://{}",
             socket.display()

@@ -18,7 +18,7 @@ use shoal_core::model::WallTime;
 pub(crate) struct HistoryArgs {
     /// Service name or ID
     #[arg(add = names(Names::Services))]
-    service: String,
+    pub(crate) service: String,
     #[command(flatten)]
     list: ListArgs,
 }

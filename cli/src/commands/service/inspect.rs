@@ -20,7 +20,7 @@ use shoal_api::v1;
 pub(crate) struct InspectArgs {
     /// Service names or IDs
     #[arg(required = true, value_name = "SERVICE", add = names(Names::Services))]
-    services: Vec<String>,
+    pub(crate) services: Vec<String>,
     /// Output format: json, or a template such as '{{.Spec.Name}}'
     #[arg(
         short,

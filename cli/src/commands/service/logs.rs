@@ -29,7 +29,7 @@ pub(crate) struct LogsArgs {
     /// Service name or ID, or task ID
     #[arg(value_name = "SERVICE|TASK")]
     #[arg(add = names(Names::Services))]
-    reference: String,
+    pub(crate) reference: String,
 }
 
 pub(crate) async fn run(client: &Client, args: LogsArgs) -> Result<()> {

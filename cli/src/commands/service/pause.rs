@@ -17,7 +17,7 @@ use shoal_core::request::UpdateTarget;
 pub(crate) struct PauseArgs {
     /// Service name or ID
     #[arg(add = names(Names::Services))]
-    service: String,
+    pub(crate) service: String,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -26,7 +26,7 @@ pub(crate) struct ResumeArgs {
     wait: WaitArgs,
     /// Service name or ID
     #[arg(add = names(Names::Services))]
-    service: String,
+    pub(crate) service: String,
 }
 
 pub(crate) async fn pause(client: &Client, args: PauseArgs) -> Result<()> {

@@ -16,7 +16,7 @@ pub(crate) struct PromoteArgs {
     wait: WaitArgs,
     /// Service name or ID
     #[arg(add = names(Names::Services))]
-    service: String,
+    pub(crate) service: String,
 }
 
 pub(crate) async fn run(client: &Client, args: PromoteArgs) -> Result<()> {

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 pub(crate) struct PsArgs {
     /// Service names or IDs
     #[arg(required = true, value_name = "SERVICE", add = names(Names::Services))]
-    services: Vec<String>,
+    pub(crate) services: Vec<String>,
     #[command(flatten)]
     show: TaskListArgs,
 }

@@ -25,7 +25,7 @@ pub(crate) struct RebalanceArgs {
     wait: WaitArgs,
     /// Service name or ID
     #[arg(add = names(Names::Services))]
-    service: String,
+    pub(crate) service: String,
 }
 
 pub(crate) async fn run(client: &Client, args: RebalanceArgs) -> Result<()> {

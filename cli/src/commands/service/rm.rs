@@ -19,7 +19,7 @@ use shoal_api::v1;
 pub(crate) struct RmArgs {
     /// Service names or IDs
     #[arg(required = true, value_name = "SERVICE", add = names(Names::Services))]
-    services: Vec<String>,
+    pub(crate) services: Vec<String>,
     #[command(flatten)]
     gone: RemovalArgs,
 }

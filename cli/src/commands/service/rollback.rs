@@ -20,7 +20,7 @@ pub(crate) struct RollbackArgs {
     wait: WaitArgs,
     /// Service name or ID
     #[arg(add = names(Names::Services))]
-    service: String,
+    pub(crate) service: String,
 }
 
 pub(crate) async fn run(client: &Client, args: RollbackArgs) -> Result<()> {

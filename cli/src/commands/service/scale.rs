@@ -18,7 +18,7 @@ pub(crate) struct ScaleArgs {
     wait: WaitArgs,
     /// Services with their new replica counts
     #[arg(required = true, value_name = "SERVICE=REPLICAS", value_parser = parse_scale, add = names(Names::Services))]
-    scales: Vec<v1::Scale>,
+    pub(crate) scales: Vec<v1::Scale>,
 }
 
 fn parse_scale(text: &str) -> Result<v1::Scale, String> {

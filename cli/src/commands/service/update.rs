@@ -50,7 +50,7 @@ pub(crate) struct UpdateArgs {
     wait: WaitArgs,
     /// Service name or ID
     #[arg(add = names(Names::Services))]
-    service: String,
+    pub(crate) service: String,
 }
 
 /// Renames a flag shared with `service create`, because Docker uses a different name in `service update`.

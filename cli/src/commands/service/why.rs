@@ -20,7 +20,7 @@ use tonic::Code;
 pub(crate) struct WhyArgs {
     /// Service name or ID
     #[arg(add = names(Names::Services))]
-    service: String,
+    pub(crate) service: String,
     #[command(flatten)]
     list: ListArgs,
 }

@@ -16,7 +16,7 @@ use crate::{
         service::{WaitArgs, list_services, print_warnings},
     },
     complete::{Names, names},
-    compose_files::{ComposeArgs, StackName},
+    compose_files::{ComposeArgs, ComposeFiles, StackName},
     connect::Connection,
     output::{note_line, one_line, print},
     progress::Omissions,
@@ -32,48 +32,47 @@ use shoal_core::model::{ServiceSpec, StackSpec, is_project_image};
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DeployArgs {
     #[command(flatten)]
-    compose: ComposeArgs,
+    pub(super) compose: ComposeArgs,
     /// Remove services that are not in the Compose file any more
     #[arg(long)]
-    prune: bool,
+    pub(super) prune: bool,
     /// Build the images of all services with `build:`, even if the node or a registry has them
     #[arg(long)]
-    build: bool,
+    pub(super) build: bool,
     /// Build no image, and use the existing ones
     #[arg(long, conflicts_with = "build")]
-    no_build: bool,
+    pub(super) no_build: bool,
     /// Show the changes without applying them
     #[arg(long)]
-    plan: bool,
+    pub(super) plan: bool,
     /// Query the registry to resolve image digests: always, only for changed images, or never
     #[arg(long, default_value = "always", value_parser = ["always", "changed", "never"])]
-    resolve_image: String,
+    pub(super) resolve_image: String,
     /// Send registry credentials to the cluster, so that nodes can pull the images
     #[arg(long)]
-    with_registry_auth: bool,
+    pub(super) with_registry_auth: bool,
     /// Treat relative bind mounts as paths on the nodes, and upload no project files
     #[arg(long)]
-    host_paths: bool,
+    pub(super) host_paths: bool,
     /// Also upload files and read-only directories that the running stack mounts as host paths or data
     #[arg(long, conflicts_with = "host_paths")]
-    ship_files: bool,
+    pub(super) ship_files: bool,
     #[command(flatten)]
-    wait: WaitArgs,
+    pub(super) wait: WaitArgs,
     /// Stack name (default: the Compose file's `name`)
     #[arg(add = names(Names::Stacks))]
-    stack: Option<String>,
+    pub(super) stack: Option<String>,
 }
 
 /// Marks the services that were deployed with `--traefik-labels`.
 const TRAEFIK_LABEL: &str = "shoal.traefik-labels";
 
 /// Loads the stack, translating Traefik's labels if the running stack was deployed so.
-async fn load(client: &Client, args: &DeployArgs) -> Result<(Connection, Loaded, StackSpec)> {
-    let name = StackName {
-        explicit: args.stack.as_deref(),
-        fallback: None,
-    };
-    let mut files = args.compose.read(name, false)?;
+pub(super) async fn load(
+    client: &Client,
+    args: &DeployArgs,
+    files: &mut ComposeFiles,
+) -> Result<(Connection, Loaded, StackSpec)> {
     let mut loaded = files.load()?;
     if !args.wait.quiet {
         note_line(&format!("Read {}", one_line(&loaded.files_read.join(", "))));
@@ -86,7 +85,10 @@ async fn load(client: &Client, args: &DeployArgs) -> Result<(Connection, Loaded,
             .any(|key| key.to_ascii_lowercase().starts_with("traefik.http.routers."))
     };
     let mut remembers = files.options.traefik_labels;
-    if let Some(spec) = loaded.stack.as_ref().filter(|_| args.compose.traefik_labels.is_none())
+    if let Some(spec) = loaded
+        .stack
+        .as_ref()
+        .filter(|_| args.compose.traefik_labels.is_none())
         && spec.services.values().any(has_router)
         && list_services(&connection, String::new())
             .await?
@@ -95,7 +97,11 @@ async fn load(client: &Client, args: &DeployArgs) -> Result<(Connection, Loaded,
     {
         remembers = true;
         // The output of `stack config` has the labels and their translation.
-        if spec.services.values().any(|it| has_router(it) && it.routing.routes.is_empty()) {
+        if spec
+            .services
+            .values()
+            .any(|it| has_router(it) && it.routing.routes.is_empty())
+        {
             files.options.traefik_labels = true;
             loaded = files.load()?;
         }
@@ -112,7 +118,20 @@ async fn load(client: &Client, args: &DeployArgs) -> Result<(Connection, Loaded,
 }
 
 pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
-    let (connection, mut loaded, mut spec) = load(client, &args).await?;
+    let name = StackName {
+        explicit: args.stack.as_deref(),
+        fallback: None,
+    };
+    let (connection, loaded, spec) = load(client, &args, &mut args.compose.read(name, false)?).await?;
+    apply(connection, args, loaded, spec).await
+}
+
+pub(super) async fn apply(
+    connection: Connection,
+    args: DeployArgs,
+    mut loaded: Loaded,
+    mut spec: StackSpec,
+) -> Result<()> {
     let (binds, seeds) = prepare(&connection, &args, &mut loaded, &mut spec).await?;
     // `--plan` must change nothing, including the credentials stored in the cluster.
     if args.with_registry_auth && !args.plan {

@@ -97,8 +97,8 @@ fn context_fails_over_to_other_managers() -> Result<()> {
     )?;
     until("the context to know all managers", WAIT_TIMEOUT, || {
         from_outside(&lan, &home, &["--context", "demo", "node", "ls"])?;
-        let stored = std::fs::read_to_string(home.dir().join("shoal/contexts/demo.toml"))?;
-        ensure!(stored.matches(":2377\"").count() == 4, "{stored}");
+        let stored = std::fs::read_to_string(home.dir().join("shoal/contexts/demo.managers"))?;
+        ensure!(stored.lines().count() == 3, "{stored}");
         Ok(())
     })?;
     for name in ["two", "three"] {

@@ -1,0 +1,189 @@
+//! Runs the steps of `cluster setup` and `upgrade` on a server, as root.
+//!
+//! Scripts are constants. Values reach them as quoted arguments, and secrets on standard input.
+
+mod package;
+
+pub(super) use package::Package;
+
+use super::unlock::read_secret;
+use crate::{
+    commands::now,
+    connect::ssh::{Destination, GREETING, SSH_FAILED},
+    failure::{Failures, hinted},
+};
+use anyhow::{Context, Result, ensure};
+use std::process::Output;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// Each server has a process, and probes all others.
+const MAX_SERVERS: usize = 64;
+
+const PREAMBLE: &str =
+    "umask 022; export LC_ALL=C SHOAL_HOST=/run/shoal/shoal.sock PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin";
+
+pub(super) struct Server {
+    pub(super) destination: Destination,
+    /// How many seconds its clock differs from this machine's, at least.
+    pub(super) clock_error: u64,
+    access: Access,
+    facts: String,
+}
+
+enum Access {
+    Root,
+    Sudo,
+    Password(String),
+}
+
+impl Server {
+    /// Logs in to one server after the other, since each may ask a question. Reports all failures.
+    pub(super) async fn open_all(destinations: &[Destination]) -> Result<Vec<Self>> {
+        ensure!(
+            destinations.len() <= MAX_SERVERS,
+            "expected at most {MAX_SERVERS} servers"
+        );
+        let mut results = Vec::new();
+        for destination in destinations {
+            results.push(Self::open(destination.clone()).await);
+        }
+        all_of(results)
+    }
+
+    async fn open(destination: Destination) -> Result<Self> {
+        let mut server = Self {
+            destination,
+            clock_error: 0,
+            access: Access::Root,
+            facts: String::new(),
+        };
+        let probe = "if [ $(id -u) = 0 ]; then echo root; elif sudo -kn sh -c : 2>/dev/null; then echo sudo; else command -v sudo || true; fi";
+        let place = server.destination.to_string();
+        let refusal = || {
+            hinted(
+                format!("cannot become root on {place}"),
+                "Log in as root or as a user of sudo, and check the password.",
+            )
+        };
+        server.access = match server.run(probe, &[]).await?.as_str() {
+            "root" => Access::Root,
+            "sudo" => Access::Sudo,
+            "" => return Err(refusal()),
+            _ => Access::Password(read_secret(&format!("Password for sudo on {place}:"))? + "\n"),
+        };
+        let seconds = || now().0 / 1_000_000_000;
+        let before = seconds();
+        let output = server
+            .output(include_str!("servers/facts.sh"), &[], tokio::io::empty())
+            .await?;
+        if output.status.code() != Some(SSH_FAILED) && text_of(&output).is_none() {
+            return Err(refusal());
+        }
+        server.facts = server.result(&output)?;
+        let time: i64 = server
+            .fact("time")
+            .parse()
+            .with_context(|| format!("{place} has reported no time"))?;
+        server.clock_error = time.abs_diff(time.max(before).min(seconds()));
+        Ok(server)
+    }
+
+    /// Returns the values of a key in `facts.sh`.
+    pub(super) fn facts(&self, key: &'static str) -> impl Iterator<Item = &str> {
+        self.facts
+            .lines()
+            .filter_map(move |it| it.strip_prefix(key)?.strip_prefix(' '))
+    }
+
+    /// Returns the first of these values, or an empty one.
+    pub(super) fn fact(&self, key: &'static str) -> &str {
+        self.facts(key).next().unwrap_or_default()
+    }
+
+    /// Lets the user who logs in use the daemon's socket.
+    pub(super) async fn grant_socket(&self) -> Result<()> {
+        if !matches!(self.access, Access::Root) {
+            self.run(r#"usermod -aG shoal "$SUDO_USER""#, &[]).await?;
+            // A shared connection keeps the old groups. This fails if there is none.
+            drop(self.destination.command(&["-O", "stop"], &[]).output().await);
+        }
+        Ok(())
+    }
+
+    /// Runs `install.sh`.
+    pub(super) async fn install(&self, args: &[&str]) -> Result<()> {
+        self.run(include_str!("servers/install.sh"), args).await.map(drop)
+    }
+
+    /// Returns the addresses at which no firewall hides the managers' port from this server.
+    pub(super) async fn reachable(&self, addresses: &[&str]) -> Result<Vec<String>> {
+        Ok(self
+            .run(include_str!("servers/reach.sh"), addresses)
+            .await?
+            .lines()
+            .map(str::to_owned)
+            .collect())
+    }
+
+    pub(super) async fn run(&self, script: &'static str, args: &[&str]) -> Result<String> {
+        self.feed(script, args, tokio::io::empty()).await
+    }
+
+    pub(super) async fn feed(
+        &self,
+        script: &'static str,
+        args: &[&str],
+        input: impl AsyncRead + Unpin,
+    ) -> Result<String> {
+        self.result(&self.output(script, args, input).await?)
+    }
+
+    fn result(&self, output: &Output) -> Result<String> {
+        text_of(output)
+            .filter(|_| output.status.success())
+            .ok_or_else(|| self.destination.error(output))
+    }
+
+    async fn output(
+        &self,
+        script: &'static str,
+        args: &[&str],
+        input: impl AsyncRead + Unpin,
+    ) -> Result<Output> {
+        let (sudo, password): (&[&str], &str) = match &self.access {
+            Access::Root => (&[], ""),
+            Access::Sudo => (&["sudo", "-n"], ""),
+            // With -k, sudo always takes the password, which the script would otherwise read as data.
+            Access::Password(line) => (&["sudo", "-kS", "-p", ""], line),
+        };
+        let script = format!("{PREAMBLE}; echo {GREETING}{script}");
+        let words = [sudo, &["sh", "-ec", &script, "sh"], args].concat();
+        let mut child = self
+            .destination
+            .command(&[], &words)
+            .spawn()
+            .context("cannot run ssh")?;
+        let mut stdin = child.stdin.take().context("ssh has no input")?;
+        // A script that stops reading fails with a better message, and one that needs all input verifies it.
+        let send =
+            async move { drop(tokio::io::copy(&mut password.as_bytes().chain(input), &mut stdin).await) };
+        Ok(tokio::join!(child.wait_with_output(), send).0?)
+    }
+}
+
+fn text_of(output: &Output) -> Option<String> {
+    Some(
+        String::from_utf8_lossy(&output.stdout)
+            .split_once(GREETING)?
+            .1
+            .trim()
+            .to_owned(),
+    )
+}
+
+/// Returns all values, or reports all errors.
+pub(super) fn all_of<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<Vec<T>> {
+    let mut failures = Failures::default();
+    let values = results.into_iter().filter_map(|it| failures.record(it)).collect();
+    failures.finish().map(|()| values)
+}

@@ -1,0 +1,33 @@
+# Installs the release in the folder $1, `staged` or `previous`, and restarts the daemon unless it runs that release.
+# With $2, the cluster's entry format, the running release is kept as `previous`. Each step can be repeated.
+trap '' HUP PIPE
+cd /var/cache/shoal
+running=/proc/$(cat /run/shoal/shoald.pid 2>/dev/null || echo none)/exe
+if cmp -s "$1/usr/bin/shoald" "$running" && [ ! -e installing ]; then exit 0; fi
+if [ -n "${2:-}" ] && [ ! -e installing ]; then
+    rm -rf previous
+    mkdir previous
+    cp --parents -r /usr/bin/shoal /usr/bin/shoald /usr/libexec/shoal /usr/lib/systemd/system/shoald.service previous
+    if [ -e current.deb ] && sha256sum -c current.sum >/dev/null 2>&1; then cp current.deb previous/package.deb; fi
+    echo "$2" >previous/format
+fi
+touch installing
+rm -f current.deb
+if [ -e "$1/package.deb" ]; then
+    dpkg -i "$1/package.deb" >&2
+    ln "$1/package.deb" current.deb
+    sha256sum /usr/bin/shoald >current.sum
+else
+    cp -r --remove-destination "$1/usr" /
+    groupadd --system --force shoal
+    systemctl daemon-reload
+fi
+sync -f /usr/bin/shoald
+systemctl --quiet enable shoald
+# A package may have restarted it.
+cmp -s /usr/bin/shoald "/proc/$(cat /run/shoal/shoald.pid 2>/dev/null)/exe" || systemctl restart shoald
+cmp -s "$1/usr/bin/shoald" "/proc/$(cat /run/shoal/shoald.pid)/exe" || {
+    echo "The service shoald does not run /usr/bin/shoald. Remove the other installation." >&2
+    exit 1
+}
+rm installing

@@ -1,0 +1,358 @@
+//! `shoal cluster setup`: checks servers, installs Shoal, forms a cluster and saves its context.
+//!
+//! Each step looks at the servers' state and does only what is missing, so repeating the command resumes it.
+
+mod backups;
+mod checks;
+
+use super::{
+    Client, RoleArg,
+    join_token::{fetch_token, manager_address},
+    servers::{Package, Server, all_of},
+    update::fetch_cluster,
+};
+use crate::{
+    commands::{backup::location::LocationArgs, node::list_nodes},
+    connect::{Connection, Host, ssh::Destination},
+    context::{Context, Learned, add_missing, context_path},
+    failure::{hinted, usage},
+    output::{note_line, one_line, print},
+    response::rpc_error,
+    view::node::Summary,
+};
+use anyhow::{Context as _, Result};
+use futures::future::join_all;
+use shoal_api::v1;
+use shoal_core::model::Role;
+use std::{path::PathBuf, time::Duration};
+
+/// The smallest number of managers that survives the loss of one.
+const MANAGERS: usize = 3;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct SetupArgs {
+    /// Name of the cluster and of its context
+    name: String,
+    /// Servers to log in to, as root or as a user of sudo
+    #[arg(required = true, value_name = "[USER@]HOST[:PORT]")]
+    servers: Vec<Destination>,
+    /// The .deb or tarball to install (default: this client's installation)
+    #[arg(long, value_name = "FILE")]
+    package: Option<PathBuf>,
+    /// Check the servers and show the plan, but change nothing
+    #[arg(long)]
+    plan: bool,
+    /// Subnet in which the servers reach each other (default: found by probing)
+    #[arg(long, value_name = "CIDR")]
+    subnet: Option<ipnet::IpNet>,
+    /// Order certificates from this ACME server and accept its terms: letsencrypt, letsencrypt-staging or a URL
+    #[arg(long, value_name = "SERVER")]
+    acme: Option<String>,
+    /// Additional root certificates for the connection to the ACME server
+    #[arg(long, value_name = "FILE", requires = "acme")]
+    acme_root: Option<String>,
+    /// Contact address of the ACME account
+    #[arg(long, value_name = "ADDRESS", requires = "acme")]
+    acme_email: Option<String>,
+    /// Serve the dashboard over HTTPS at this DNS name
+    #[arg(long, value_name = "NAME")]
+    dashboard_host: Option<String>,
+    /// Node heartbeat period; raise it for slow or distant servers (1s in a new cluster)
+    #[arg(long, value_name = "DURATION", value_parser = crate::units::parse_duration)]
+    dispatcher_heartbeat: Option<Duration>,
+    /// Back up the cluster, and the data that `shoal up` deploys, daily to s3://BUCKET/PREFIX or a shared folder
+    #[arg(long, value_name = "URL")]
+    backup: Option<String>,
+    #[command(flatten)]
+    location: LocationArgs,
+}
+
+/// The cluster that the context leads to.
+#[derive(Default)]
+struct Existing {
+    client: Option<Client>,
+    id: String,
+    nodes: Vec<Summary>,
+}
+
+/// A server that will join.
+struct Newcomer<'a> {
+    server: &'a Server,
+    address: String,
+    role: RoleArg,
+}
+
+pub(crate) async fn run(args: SetupArgs) -> Result<()> {
+    let location = match &args.backup {
+        Some(url) => Some(args.location.location(url)?),
+        None if args.location == LocationArgs::default() => None,
+        None => return Err(usage("the flags of a bucket need --backup")),
+    };
+    let has_context = context_path(&args.name)?.exists();
+    let servers = Server::open_all(&args.servers).await?;
+    let existing = if has_context {
+        Existing::find(&args.name).await?
+    } else {
+        Existing::default()
+    };
+    let newcomers = plan(&args, &servers, &existing).await?;
+    let bare = Vec::from_iter(servers.iter().filter(|it| it.fact("version").is_empty()));
+    let package = (!bare.is_empty())
+        .then(|| Package::read(args.package.as_deref()))
+        .transpose()?;
+    if args.plan {
+        return Ok(());
+    }
+    if let Some(package) = package {
+        note_line(&format!("Installing Shoal {}", package.stage(&bare).await?));
+        all_of(join_all(bare.iter().map(|it| it.install(&["staged"]))).await)?;
+    }
+    all_of(join_all(servers.iter().map(Server::grant_socket)).await)?;
+    let mut newcomers = newcomers.iter();
+    let client = match existing.client {
+        Some(client) => client,
+        None => {
+            create(
+                &args.name,
+                newcomers
+                    .next()
+                    .context("no server is left to create the cluster")?,
+            )
+            .await?
+        }
+    };
+    configure(&client, &args).await?;
+    if let Some(location) = location {
+        backups::create_store(&client, &args.name, location)
+            .await
+            .context("cannot use the store for backups")?;
+    }
+    for it in newcomers {
+        join(&client, it)
+            .await
+            .with_context(|| format!("{} has not joined", it.server.destination))?;
+    }
+    record_roles(&client, &args.name, &servers).await?;
+    finish(&client, &args, &servers).await
+}
+
+impl Existing {
+    async fn find(name: &str) -> Result<Self> {
+        let mut client = Client::default();
+        client.host.context = Some(name.to_owned());
+        let unusable = || {
+            format!(
+                "the context {name} exists, but its cluster does not respond (`shoal context rm {name}` forgets it)"
+            )
+        };
+        let connection = client.connect().await.with_context(unusable)?;
+        let status = connection.bootstrap().status(v1::StatusRequest {}).await;
+        if status.is_ok_and(|it| it.get_ref().cluster_id.is_empty() && !it.get_ref().locked) {
+            return Ok(Self::default());
+        }
+        let id = fetch_cluster(&connection).await.with_context(unusable)?.id;
+        Ok(Self {
+            id,
+            nodes: list_nodes(&connection).await?,
+            client: Some(Client::over(connection)),
+        })
+    }
+}
+
+/// Checks the servers, and prints what happens to each.
+async fn plan<'a>(args: &SetupArgs, servers: &'a [Server], existing: &Existing) -> Result<Vec<Newcomer<'a>>> {
+    let (new, members): (Vec<_>, Vec<_>) = servers.iter().partition(|it| it.fact("cluster").is_empty());
+    let names = Vec::from_iter(
+        existing
+            .nodes
+            .iter()
+            .map(Summary::hostname)
+            .chain(new.iter().map(|it| it.fact("name"))),
+    );
+    let ports: &[&str] = if args.acme.is_some() || args.dashboard_host.is_some() {
+        &["2377", "80", "443"]
+    } else {
+        &["2377"]
+    };
+    all_of(
+        servers
+            .iter()
+            .map(|it| checks::check(it, &existing.id, &names, ports)),
+    )?;
+    let addresses = match servers {
+        // Nothing can probe it, so it uses the address with which it reaches the manager.
+        [_] if existing.client.is_some() && args.subnet.is_none() => vec![String::new()],
+        _ => checks::choose_addresses(&new, servers, args.subnet).await?,
+    };
+    let vacant = if names.len() < MANAGERS { 1 } else { MANAGERS }
+        .saturating_sub(existing.nodes.iter().filter(|it| is_manager(it)).count());
+    for server in members {
+        print(&format!(
+            "{}: a member already, and keeps its release\n",
+            server.destination
+        ))?;
+    }
+    let newcomers = new
+        .into_iter()
+        .zip(addresses)
+        .enumerate()
+        .map(|(index, (server, address))| {
+            let role = if index < vacant {
+                RoleArg::Manager
+            } else {
+                RoleArg::Worker
+            };
+            let step = if server.fact("version").is_empty() {
+                "install Shoal"
+            } else {
+                "keep the installed Shoal"
+            };
+            let place = if address.is_empty() {
+                String::new()
+            } else {
+                format!(" at {address}")
+            };
+            print(&format!(
+                "{}: {step}, and add the {} {}{place}\n",
+                server.destination,
+                role.name(),
+                one_line(server.fact("name"))
+            ))?;
+            Ok(Newcomer {
+                server,
+                address,
+                role,
+            })
+        });
+    newcomers.collect()
+}
+
+fn is_manager(node: &Summary) -> bool {
+    node.node.spec.role == Role::Manager
+}
+
+async fn connect(server: &Server) -> Result<Connection> {
+    Connection::open(&Host::Ssh {
+        destinations: vec![server.destination.clone()],
+        context: None,
+    })
+    .await
+}
+
+async fn create(name: &str, first: &Newcomer<'_>) -> Result<Client> {
+    let (connection, place) = (connect(first.server).await?, &first.server.destination);
+    // Saved first, because it is how a repeated command recognises this cluster as its own.
+    let context = Context {
+        host: format!("ssh://{place}"),
+        ..Context::default()
+    };
+    if Context::read(name).ok().as_ref() != Some(&context) {
+        context.save(name)?;
+    }
+    let request = v1::InitRequest {
+        name: name.to_owned(),
+        advertise_address: first.address.clone(),
+        availability: v1::Availability::Active.into(),
+        ..v1::InitRequest::default()
+    };
+    connection
+        .bootstrap()
+        .init(request)
+        .await
+        .map_err(rpc_error)
+        .with_context(|| place.to_string())?;
+    note_line(&format!("{place} has created the cluster"));
+    Ok(Client::over(connection))
+}
+
+async fn configure(client: &Client, args: &SetupArgs) -> Result<()> {
+    let heartbeat = args
+        .dispatcher_heartbeat
+        .map(|it| format!("{}ms", it.as_millis()));
+    let settings = [
+        ("--acme", &args.acme),
+        ("--acme-root", &args.acme_root),
+        ("--acme-email", &args.acme_email),
+        ("--dashboard-host", &args.dashboard_host),
+        ("--dispatcher-heartbeat", &heartbeat),
+    ];
+    let flags = Vec::from_iter(
+        settings
+            .into_iter()
+            .filter_map(|(flag, value)| Some([flag, value.as_deref()?]))
+            .flatten(),
+    );
+    if flags.is_empty() {
+        Ok(())
+    } else {
+        client
+            .invoke(&[&["cluster", "update"], flags.as_slice()].concat())
+            .await
+    }
+}
+
+async fn join(client: &Client, it: &Newcomer<'_>) -> Result<()> {
+    let manager = client.connect().await?;
+    let request = v1::JoinClusterRequest {
+        token: fetch_token(&manager, it.role).await?,
+        managers: vec![manager_address(&manager).await?],
+        advertise_address: it.address.clone(),
+        availability: v1::Availability::Active.into(),
+        ..v1::JoinClusterRequest::default()
+    };
+    connect(it.server)
+        .await?
+        .bootstrap()
+        .join(request)
+        .await
+        .map_err(rpc_error)?;
+    note_line(&format!("{} has joined", it.server.destination));
+    Ok(())
+}
+
+/// Avoids two managers, of which neither could fail, and stores the servers with the context.
+async fn record_roles(client: &Client, name: &str, servers: &[Server]) -> Result<()> {
+    let (mut managers, workers): (Vec<_>, Vec<_>) = list_nodes(&client.connect().await?)
+        .await?
+        .into_iter()
+        .partition(is_manager);
+    if let Some(worker) = workers
+        .into_iter()
+        .find(|it| managers.len() == MANAGERS - 1 && it.node.is_active())
+    {
+        client.invoke(&["node", "promote", worker.hostname()]).await?;
+        managers.push(worker);
+    }
+    let is_ssh = Context::read(name)?.host.starts_with("ssh://");
+    let manages = |server: &&Server| is_ssh && managers.iter().any(|it| it.hostname() == server.fact("name"));
+    for (list, added) in [
+        (Learned::Servers, Vec::from_iter(servers)),
+        (Learned::Managers, servers.iter().filter(manages).collect()),
+    ] {
+        let mut all = list.read(name);
+        add_missing(&mut all, added.iter().map(|it| it.destination.to_string()));
+        list.save(name, &all)?;
+    }
+    Ok(())
+}
+
+async fn finish(client: &Client, args: &SetupArgs, servers: &[Server]) -> Result<()> {
+    let name = &args.name;
+    client.invoke(&["network", "verify"]).await.map_err(|error| {
+        hinted(
+            format!("the network's check has failed: {error:#}"),
+            "Open UDP 2378 and 51877 between the servers, and repeat the command.",
+        )
+    })?;
+    if args.backup.is_some() {
+        backups::schedule(client, name).await?;
+    }
+    let addresses = join_all(servers.iter().map(checks::public_address)).await;
+    let addresses = Vec::from_iter(addresses.iter().flatten().map(ToString::to_string)).join(", ");
+    if !addresses.is_empty() {
+        print(&format!("Point your sites' DNS records at {addresses}.\n"))?;
+    }
+    print(&format!(
+        "The cluster {name} is ready. Deploy with `shoal up --to {name}`, and see it with `shoal dashboard --to {name}`.\n"
+    ))
+}

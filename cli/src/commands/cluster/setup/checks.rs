@@ -1,0 +1,135 @@
+//! Decides whether servers can form a cluster, and at which addresses. Changes nothing.
+
+use crate::{
+    commands::cluster::servers::{Server, all_of},
+    context::add_missing,
+    failure::hinted,
+};
+use anyhow::Result;
+use futures::future::join_all;
+use std::net::IpAddr;
+
+/// Certificates and S3's signatures tolerate a few minutes.
+const MAX_CLOCK_ERROR: u64 = 60;
+const MIN_FREE_MIB: u64 = 1024;
+const OLDEST_KERNEL: [u32; 2] = [5, 12];
+
+/// `cluster` is the ID of the cluster to extend, or empty. `names` has the hostnames of its nodes and of the new servers.
+pub(super) fn check(server: &Server, cluster: &str, names: &[&str], ports: &[&str]) -> Result<()> {
+    let fail =
+        |problem: &str, remedy: &str| Err(hinted(format!("{}: {problem}", server.destination), remedy));
+    let (name, kernel) = (server.fact("name"), server.fact("kernel"));
+    let release = kernel.split(['.', '-']).map_while(|it| it.parse::<u32>().ok());
+    match server.fact("cluster") {
+        "" => {}
+        own if own == cluster => return Ok(()),
+        other => {
+            return fail(
+                &format!("it is a member of another cluster, {other}"),
+                "Run `shoal cluster leave` there. To extend that cluster, first run `shoal context import NAME ssh://MANAGER`.",
+            );
+        }
+    }
+    if !server.fact("member").is_empty() {
+        fail(
+            "it is a member of a cluster, but its daemon does not serve",
+            "See `systemctl status shoald` and `shoal cluster info` there.",
+        )
+    } else if server.clock_error > MAX_CLOCK_ERROR {
+        fail(
+            &format!(
+                "its clock differs from this machine's by {} seconds",
+                server.clock_error
+            ),
+            "Correct it with `timedatectl set-ntp true`.",
+        )
+    } else if names.iter().filter(|it| **it == name).count() > 1 {
+        fail(
+            &format!("another server or node has its hostname, {name}"),
+            "Rename it with `hostnamectl hostname NAME`, or remove a lost node with `shoal node rm`.",
+        )
+    } else if release.lt(OLDEST_KERNEL) {
+        fail(&format!("its kernel is {kernel}"), "Install Linux 5.12 or later.")
+    } else if server.fact("systemd").is_empty() && server.fact("version").is_empty() {
+        fail(
+            "it does not run systemd",
+            "Install Shoal and start shoald there yourself, and repeat the command.",
+        )
+    } else if server.fact("free").parse().is_ok_and(|it: u64| it < MIN_FREE_MIB) {
+        fail("/var/lib/shoal has less than 1 GiB free", "Free some space.")
+    } else if let Some(port) = server.facts("port").find(|it| ports.contains(it)) {
+        fail(
+            &format!("another program listens on port {port}"),
+            "Stop it: `ss -ltnp` shows its name.",
+        )
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns for each new server an address that all other servers reach, preferably a private one.
+pub(super) async fn choose_addresses(
+    new: &[&Server],
+    all: &[Server],
+    subnet: Option<ipnet::IpNet>,
+) -> Result<Vec<String>> {
+    let mut lists = Vec::new();
+    for server in new {
+        // An address that several servers have belongs to a local bridge.
+        let is_unique = |address: &&str| {
+            all.iter()
+                .filter(|it| it.facts("address").any(|it| it == *address))
+                .count()
+                == 1
+        };
+        let mut list: Vec<IpAddr> = server
+            .facts("address")
+            .filter(is_unique)
+            .filter_map(|it| it.parse().ok())
+            .collect();
+        list.sort_by_key(|it| (it.is_ipv6(), !matches!(it, IpAddr::V4(it) if it.is_private())));
+        add_missing(&mut list, public_address(server).await);
+        list.retain(|address| subnet.is_none_or(|it| it.contains(address)));
+        lists.push(Vec::from_iter(list.iter().map(ToString::to_string)));
+    }
+    let candidates = Vec::from_iter(lists.iter().flatten().map(String::as_str));
+    let reached = all_of(join_all(all.iter().map(|it| it.reachable(&candidates))).await)?;
+    all_of(new.iter().zip(&lists).map(|(server, list)| {
+        let is_open = |address: &&String| {
+            all.iter()
+                .zip(&reached)
+                .all(|(it, found)| it.destination == server.destination || found.contains(address))
+        };
+        list.iter().find(is_open).cloned().ok_or_else(|| {
+            hinted(
+                format!(
+                    "{}: the other servers reach port 2377 at none of its addresses ({})",
+                    server.destination,
+                    list.join(", ")
+                ),
+                "Open TCP 2377, and UDP 2378 and 51877, between the servers.",
+            )
+        })
+    }))
+}
+
+/// Returns the address that `ssh` connects to. Behind 1:1 NAT, the server does not know it.
+pub(super) async fn public_address(server: &Server) -> Option<IpAddr> {
+    let settings = String::from_utf8(
+        server
+            .destination
+            .command(&["-G"], &[])
+            .output()
+            .await
+            .ok()?
+            .stdout,
+    )
+    .ok()?;
+    let host = settings.lines().find_map(|it| it.strip_prefix("hostname "))?;
+    tokio::net::lookup_host((host, 0))
+        .await
+        .ok()?
+        .map(|it| it.ip())
+        .filter(|it| !it.is_loopback())
+        .min()
+}
