@@ -59,7 +59,7 @@ test-unit:
 
 # `make test`, plus `deny`, the slow host tests, the soak and a long simulation.
 test-all: deny
-	@scripts/setup $(TEST_PACKAGES) websocketd
+	@scripts/setup $(TEST_PACKAGES) websocketd openssh-server sudo
 	$(CARGO) xtask ci --all
 
 # What a release needs besides `test-all`: packages, `cargo install`, emulated servers, the clients and the upgrade.

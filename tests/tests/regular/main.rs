@@ -23,6 +23,7 @@ mod operations;
 mod options;
 mod payloads;
 mod plugins;
+mod projects;
 mod readme;
 mod released;
 mod routes;

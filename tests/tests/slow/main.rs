@@ -8,4 +8,5 @@ mod clients;
 mod crash;
 mod plugin_faults;
 mod release;
+mod setup;
 mod soak;

@@ -1,8 +1,14 @@
-//! Three emulated Debian servers with the .deb: routine work, an orderly reboot, power cuts and a failing disk.
+//! Three emulated Debian servers with the .deb: `cluster setup`, routine work, an orderly reboot, power cuts and a failing disk.
 
+use crate::setup::{deploy_and_restore, expect, keys, shell};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Lan, Machine, Webhook, busybox_archive, dist, until};
-use std::{fs, path::Path, process::Command, time::Duration};
+use shoal_tests::{Lan, Machine, Pebble, S3Server, Webhook, busybox_archive, dist, until};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 /// Emulated machines need a minute for what takes a real one seconds.
 const TIMEOUT: Duration = Duration::from_secs(400);
@@ -48,6 +54,63 @@ fn servers_keep_every_commit_and_alert_only_on_faults() -> Result<()> {
     })
 }
 
+#[test]
+fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Result<()> {
+    let lan = Lan::new()?;
+    let laptop = lan.client("laptop")?;
+    let machines = [
+        Machine::start(&lan, "one", 12)?,
+        Machine::start(&lan, "two", 13)?,
+        Machine::start(&lan, "three", 14)?,
+    ];
+    let (s3, pebble) = (
+        S3Server::on_lan(&lan)?,
+        Pebble::start(&lan, &machines[0].address, 86_400)?,
+    );
+    laptop.write_file("/srv/shoal.deb", fs::read(package(tempfile::tempdir()?.path())?)?)?;
+    laptop.write_file("/srv/key", Machine::ssh_key()?)?;
+    laptop.write_file("/srv/keys", keys(&s3, S3Server::SECRET_KEY))?;
+    shell(
+        &laptop,
+        "root",
+        "useradd -m you; dpkg-deb -x /srv/shoal.deb /opt; ln -s usr/bin /opt/shoal",
+    )?;
+    shell(
+        &laptop,
+        "you",
+        "install -Dm 600 /srv/key .ssh/id_ed25519; echo StrictHostKeyChecking accept-new >.ssh/config",
+    )?;
+    machines.iter().try_for_each(|it| it.wait_booted().map(drop))?;
+
+    let servers = machines
+        .each_ref()
+        .map(|it| format!("root@{}", it.address))
+        .join(" ");
+    let flags = format!(
+        "{} --backup {} --keys-file /srv/keys",
+        pebble.flags(&laptop)?,
+        S3Server::url("prod")
+    );
+    expect(
+        &laptop,
+        &format!(
+            "shoal cluster setup prod {servers} {flags} --package /srv/shoal.deb --dispatcher-heartbeat 5s"
+        ),
+        "is ready",
+    )?;
+    deploy_and_restore(&laptop)?;
+    pebble.wait_trusted(&lan, 3)?;
+
+    shell(&laptop, "root", "printf next >>/opt/shoal/shoald")?;
+    for (flag, is_changed) in [("", true), ("--rollback", false)] {
+        shell(&laptop, "you", &format!("shoal cluster upgrade --to prod {flag}"))?;
+        ensure!(
+            (machines[2].run("tail -c 4 /proc/$(cat /run/shoal/shoald.pid)/exe")? == "next") == is_changed
+        );
+    }
+    laptop.finish_bare()
+}
+
 fn operate(lan: &Lan, machines: &mut [Machine; 3]) -> Result<()> {
     let webhook = Webhook::start(lan)?;
     install(machines)?;
@@ -91,14 +154,7 @@ fn operate(lan: &Lan, machines: &mut [Machine; 3]) -> Result<()> {
 
 fn install(machines: &[Machine; 3]) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package"));
-    let output = command
-        .arg("--trial")
-        .arg(dist().join("portable-amd64"))
-        .arg(dir.path())
-        .output()?;
-    let deb = str::from_utf8(&output.stdout)?.lines().next();
-    let deb = Path::new(deb.with_context(|| format!("run `make package ARCH=amd64` first: {output:?}"))?);
+    let deb = &package(dir.path())?;
     for machine in machines {
         machine.wait_booted()?;
         machine.feed(INSTALL, deb)?;
@@ -114,6 +170,19 @@ fn install(machines: &[Machine; 3]) -> Result<()> {
     one.feed("shoal image load", &busybox)?;
     two.feed("shoal image load", &dist().join("postgres.tar"))
         .map(drop)
+}
+
+fn package(dir: &Path) -> Result<PathBuf> {
+    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package"));
+    let output = command
+        .arg("--trial")
+        .arg(dist().join("portable-amd64"))
+        .arg(dir)
+        .output()?;
+    let deb = str::from_utf8(&output.stdout)?.lines().next();
+    Ok(PathBuf::from(deb.with_context(|| {
+        format!("run `make package ARCH=amd64` first: {output:?}")
+    })?))
 }
 
 fn sql(machine: &Machine, statement: &str) -> Result<String> {

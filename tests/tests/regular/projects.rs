@@ -1,0 +1,169 @@
+//! `shoal up` and `down`, targets, short names and `stack logs`.
+
+use anyhow::{Result, ensure};
+use shoal_tests::{Host, Lan, WAIT_TIMEOUT, cluster, dist, finish, until};
+use std::{
+    fs,
+    process::{Command, Stdio},
+};
+
+const PROJECT: &str = r#"
+x-shoal:
+  targets:
+    staging: {context: prod, stack: staging, files: [compose.prod.yaml], env_file: .env.staging}
+services:
+  web:
+    image: busybox:1
+    command: sh -c 'echo first; touch /data/up; exec sleep 999'
+    init: true
+    environment: {KEY: '${KEY:?}'}
+    volumes: [data:/data, kept:/kept]
+    deploy: {update_config: {monitor: 1ms}}
+  seed:
+    image: busybox:1
+    command: sh -c 'until test -e /data/up; do sleep 0.1; done; sleep 0.5; echo second'
+    volumes: [data:/data]
+    deploy: {update_config: {monitor: 1ms}}
+volumes: {data: {}, kept: {external: true}}
+"#;
+
+fn write_project(host: &Host) -> Result<()> {
+    let files = [
+        ("compose.yaml", PROJECT),
+        (
+            "compose.override.yaml",
+            "services: {web: {ports: ['8080:80'], environment: {DEBUG: on}}}",
+        ),
+        (
+            "compose.prod.yaml",
+            "services: {seed: {restart: 'no'}, web: {env_file: .env, x-shoal: {routes: ['${SITE:?}:80']}}}",
+        ),
+        (".env", "KEY=dev"),
+        (".env.staging", "KEY=real\nSITE=shop.test"),
+    ];
+    files
+        .iter()
+        .try_for_each(|(name, text)| host.write_file(format!("/srv/My Shop/{name}"), text))
+}
+
+fn command(host: &Host, script: &str) -> Command {
+    let mut command = host.command("sh");
+    command
+        .args([
+            "-ec",
+            &format!(
+                "exec 2>&1; PATH={}/dev:$PATH; cd '/srv/My Shop'; {script}",
+                dist().display()
+            ),
+        ])
+        .stdin(Stdio::null());
+    command
+}
+
+fn expect(host: &Host, script: &str, parts: &[&str]) -> Result<()> {
+    let output = command(host, script).output()?;
+    let text = String::from_utf8(output.stdout)?;
+    ensure!(
+        output.status.success() && parts.iter().all(|it| text.contains(it)),
+        "expected {parts:?} from {script}, found {text}"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_local_project_follows_the_conventions_of_compose() -> Result<()> {
+    let host = Host::with_busybox("laptop")?;
+    write_project(&host)?;
+    expect(
+        &host,
+        "SHOAL_HOST=tcp://127.0.0.1:1 shoal up -d",
+        &["Stack myshop on the local cluster", "myshop_web: localhost:8080"],
+    )?;
+    host.wait_ended("myshop_seed", "Complete")?;
+    expect(&host, "shoal stack logs | sed 's/.*| //'", &["first\nsecond\n"])?;
+    expect(
+        &host,
+        "shoal exec web env; shoal service inspect seed",
+        &["KEY=dev", r#""Condition": "none""#],
+    )?;
+
+    let log = host.dir().join("followed");
+    let mut follower = command(&host, "exec shoal stack logs -f")
+        .stdout(fs::File::create(&log)?)
+        .spawn()?;
+    let seen = |word: &str| {
+        until(word, WAIT_TIMEOUT, || {
+            let text = fs::read_to_string(&log)?;
+            ensure!(
+                text.contains(word) && text.matches("first").count() == 1,
+                "{text}"
+            );
+            Ok(())
+        })
+    };
+    seen("second")?;
+    expect(
+        &host,
+        "sed -i 's/seed:/later:/; s/second/third/' compose.yaml; shoal up -d",
+        &[],
+    )?;
+    seen("third")?;
+
+    expect(
+        &host,
+        "shoal run -d --init --name web -e KEY=other busybox:1 sleep 999; shoal exec web env; shoal rm -f web",
+        &["KEY=other"],
+    )?;
+    expect(&host, "shoal down; shoal volume ls", &["myshop_data"])?;
+    until("the logs to end", WAIT_TIMEOUT, || {
+        ensure!(follower.try_wait()?.is_some_and(|it| it.success()));
+        Ok(())
+    })?;
+    expect(&host, "shoal down --volumes", &["not deployed"])?;
+    ensure!(host.shoal(&["volume", "ls", "-q"])? == "kept\n");
+    host.finish()
+}
+
+#[test]
+fn a_target_has_its_own_files_and_keeps_its_routes() -> Result<()> {
+    let lan = Lan::new()?;
+    let (hosts, laptop) = (cluster(&lan, &["one"], &[])?, lan.client("laptop")?);
+    write_project(&laptop)?;
+    laptop.write_file("/srv/context", hosts[0].shoal(&["cluster", "client-cert"])?)?;
+    expect(
+        &laptop,
+        "shoal context import prod /srv/context; shoal context use prod; ! shoal up -d",
+        &["no daemon"],
+    )?;
+    let parts = [
+        "Stack staging on prod, from compose.yaml, compose.prod.yaml",
+        "reads .env",
+        "no backups",
+        "https://shop.test",
+    ];
+    expect(&laptop, "shoal up --to staging", &parts)?;
+    expect(
+        &laptop,
+        "shoal exec --to staging web sh -c 'echo $KEY,$DEBUG.'",
+        &["real,."],
+    )?;
+    expect(
+        &laptop,
+        "! SITE=other.test shoal up --to staging",
+        &["removes the route shop.test"],
+    )?;
+    expect(
+        &laptop,
+        "! shoal down --to staging -v",
+        &["staging_data; give --force"],
+    )?;
+    expect(&laptop, "! shoal up --to stagin", &["no context"])?;
+    expect(
+        &laptop,
+        "sed -i s/files:/file:/ compose.yaml; ! shoal down --to staging",
+        &["x-shoal.targets.staging"],
+    )?;
+    hosts[0].wait_running("staging_web", 1)?;
+    laptop.finish_bare()?;
+    finish(hosts)
+}
