@@ -21,6 +21,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+const LIST_SEPARATOR: &str = if cfg!(windows) { ";" } else { ":" };
+
 // The flags of commands that read Compose files.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ComposeArgs {
@@ -198,14 +200,14 @@ fn shorten(path: &mut String) {
 
 /// Returns the files that `COMPOSE_FILE` lists. Their paths are relative to the current directory.
 fn files_from_variables(options: &Options, files: &mut LocalFiles) -> Result<Vec<String>> {
-    let separator = if cfg!(windows) { ";" } else { ":" };
-    let paths = shoal_compose::files_from_variables(options, files, separator).map_err(|diagnostic| {
-        note_line(&diagnostic.to_string());
-        hinted(
-            "cannot load the variables for the compose file",
-            "Nothing was changed.",
-        )
-    })?;
+    let paths =
+        shoal_compose::files_from_variables(options, files, LIST_SEPARATOR).map_err(|diagnostic| {
+            note_line(&diagnostic.to_string());
+            hinted(
+                "cannot load the variables for the compose file",
+                "Nothing was changed.",
+            )
+        })?;
     match paths
         .iter()
         .find(|path| *path != "-" && !Path::new(path).exists())

@@ -29,7 +29,7 @@ pub(super) async fn resolve(host: HostArgs, command: &mut Command) -> Result<Cli
         }
         (Command::Stack(StackCommand::Deploy(_) | StackCommand::Config(_)), Some(_)) => {
             return Err(crate::failure::usage(
-                "only `shoal up` reads a target's files: use that, or --context",
+                "only `shoal up` reads a target's files and variables",
             ));
         }
         (_, Some(target)) => {
@@ -62,6 +62,10 @@ pub(super) async fn resolve(host: HostArgs, command: &mut Command) -> Result<Cli
             if services.iter().any(|it| is_named(&it.service.spec.name))
                 && !is_taken(&connection, reference).await
             {
+                // `up` ignores the default context, so it may be forgotten.
+                if let (None, Some(context)) = (&client.host.context, client.host.selected_context()) {
+                    crate::output::note_line(&format!("Using {full} on {context}"));
+                }
                 *reference = full;
             }
         }

@@ -3,6 +3,7 @@
 mod build;
 mod config;
 mod deploy;
+mod destination;
 pub(crate) mod down;
 mod history;
 mod ls;

@@ -1,10 +1,10 @@
 //! The project in the current folder: its stack's name, and the files and the context of a target.
 
-use super::{ComposeArgs, ComposeFiles, StackName, read_source};
+use super::{ComposeArgs, ComposeFiles, LIST_SEPARATOR, StackName, read_source};
 use crate::failure::hinted;
-use anyhow::{Context, Result};
-use shoal_compose::{Loaded, Severity};
-use std::path::Path;
+use anyhow::{Context, Result, anyhow, bail};
+use shoal_compose::{Loaded, Severity, Target};
+use std::{collections::BTreeMap, path::Path};
 
 pub(crate) struct Project {
     pub(crate) stack: String,
@@ -22,24 +22,43 @@ impl Project {
             .file_name()
             .map(|it| default_name(&it.to_string_lossy()))
             .filter(|it| !it.is_empty());
-        let mut context = None;
+        let (mut context, is_implied) = (
+            None,
+            args.files.is_empty() && std::env::var_os("COMPOSE_FILE").is_none(),
+        );
+        // In a subfolder, the project's variables were not known yet.
+        if is_implied
+            && files
+                .options
+                .working_dir
+                .as_ref()
+                .is_some_and(|it| Path::new(it).starts_with(&dir))
+        {
+            use_listed_files(&mut files)?;
+        }
         if let Some(name) = target {
             // The override file is for development.
             if files.implicit_override.take().is_some() {
                 files.options.files.pop();
             }
-            let target = outline(&mut files)?.targets.remove(name).unwrap_or_default();
-            let (options, path) = (&mut files.options, |file: &str| {
+            let Loaded {
+                name: stack, targets, ..
+            } = outline(&mut files)?;
+            let (target, path) = (select(targets, name, stack.as_ref())?, |file: &str| {
                 dir.join(file).display().to_string()
             });
-            for file in &target.files {
-                options.files.push(read_source(&path(file))?);
+            if let (None, Some(file)) = (&files.options.env_files, &target.env_file) {
+                files.options.env_files = Some(vec![path(file)]);
+                // `.env` may have listed files for development.
+                if is_implied {
+                    files.options.files.truncate(1);
+                    use_listed_files(&mut files)?;
+                }
             }
-            options.env_files = options
-                .env_files
-                .take()
-                .or(target.env_file.map(|it| vec![path(&it)]));
-            options.name = target.stack;
+            for file in &target.files {
+                files.options.files.push(read_source(&path(file))?);
+            }
+            files.options.name = target.stack;
             context = Some(target.context.unwrap_or_else(|| name.to_owned()));
         }
         let stack = outline(&mut files)?
@@ -53,6 +72,45 @@ impl Project {
             files,
         })
     }
+}
+
+/// Replaces the files with those in `COMPOSE_FILE`, if the project's variables have it.
+fn use_listed_files(files: &mut ComposeFiles) -> Result<()> {
+    let listed = shoal_compose::files_from_variables(&files.options, &mut files.files, LIST_SEPARATOR)
+        .map_err(|it| anyhow!("{it}"))?;
+    if !listed.is_empty() && listed.iter().ne(files.options.files.iter().map(|it| &it.name)) {
+        let read = |it: &String| {
+            read_source(
+                &Path::new(&files.options.project_dir)
+                    .join(it)
+                    .display()
+                    .to_string(),
+            )
+        };
+        (files.options.files, files.implicit_override) =
+            (listed.iter().map(read).collect::<Result<_>>()?, None);
+    }
+    Ok(())
+}
+
+/// Returns a target, unless it would overwrite another one's stack.
+fn select(mut all: BTreeMap<String, Target>, name: &str, stack: Option<&String>) -> Result<Target> {
+    let own = all.remove(name).unwrap_or_default();
+    let place = |name: &str, it: &Target| {
+        (
+            it.context.as_deref().unwrap_or(name).to_owned(),
+            it.stack.as_ref().or(stack).cloned(),
+        )
+    };
+    if let Some((other, _)) = all
+        .iter()
+        .find(|(other, it)| place(other, it) == place(name, &own))
+    {
+        bail!(
+            "the targets {name} and {other} are the same stack of the same cluster: give one another `stack`"
+        );
+    }
+    Ok(own)
 }
 
 /// Loads the files as far as the name and the targets need. The real load reports errors in the other keys.

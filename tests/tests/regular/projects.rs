@@ -87,6 +87,20 @@ fn a_local_project_follows_the_conventions_of_compose() -> Result<()> {
         &["KEY=dev", r#""Condition": "none""#],
     )?;
 
+    expect(&host, "shoal up -d", &[])?;
+    ensure!(host.tasks("myshop_seed")?.len() == 2);
+    expect(
+        &host,
+        "cp -r . ../myshop; cd ../myshop; ! shoal down -v",
+        &["belongs to the project in /srv/My Shop"],
+    )?;
+    let listed = "cd ../myshop; echo 'name: other' >x.yaml; printf '\\nCOMPOSE_FILE=compose.yaml:x.yaml' >>.env; mkdir sub; cd sub";
+    expect(
+        &host,
+        &format!("{listed}; shoal up --plan; ! shoal up --to staging"),
+        &["Stack other on", "from compose.yaml, compose.prod.yaml"],
+    )?;
+
     let log = host.dir().join("followed");
     let mut follower = command(&host, "exec shoal stack logs -f")
         .stdout(fs::File::create(&log)?)
@@ -162,6 +176,13 @@ fn a_target_has_its_own_files_and_keeps_its_routes() -> Result<()> {
         &laptop,
         "sed -i s/files:/file:/ compose.yaml; ! shoal down --to staging",
         &["x-shoal.targets.staging"],
+    )?;
+    write_project(&hosts[0])?;
+    expect(&hosts[0], "! shoal down -v", &["give --force"])?;
+    expect(
+        &hosts[0],
+        "sed -i 's/stack: staging,//' compose.yaml; ! shoal up --to prod",
+        &["the same stack"],
     )?;
     hosts[0].wait_running("staging_web", 1)?;
     laptop.finish_bare()?;

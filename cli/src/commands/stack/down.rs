@@ -1,6 +1,6 @@
 //! `shoal down`: removes the stack of the project in the current folder, and waits for its containers.
 
-use super::{Client, up::Destination};
+use super::{Client, destination::Destination};
 use crate::{
     commands::node::list_nodes,
     compose_files::ComposeArgs,
@@ -20,7 +20,7 @@ pub(crate) struct DownArgs {
     /// Also remove the volumes that the file declares, except external ones
     #[arg(short, long)]
     volumes: bool,
-    /// Do not ask before removing a target's volumes
+    /// Do not ask before removing volumes from servers, or another folder's stack
     #[arg(long)]
     force: bool,
 }
@@ -29,26 +29,34 @@ pub(crate) async fn run(client: &Client, args: DownArgs) -> Result<()> {
     let Destination {
         mut project,
         client,
-        cluster,
-    } = Destination::find(client, &args.compose).await?;
-    let volumes = if args.volumes {
+        is_dev,
+    } = Destination::find(client, &args.compose, args.force).await?;
+    let connection = client.connect().await?;
+    ensure!(
+        !args.volumes || !connection.is_confined().await,
+        "only administrators may remove volumes: omit --volumes"
+    );
+    let mut volumes = if args.volumes {
         project.files.load()?.own_volumes
     } else {
         BTreeSet::new()
     };
+    for name in volumes.extract_if(.., |it| !is_dev && !it.contains(&project.stack)) {
+        note_line(&format!(
+            "Keeping volume {name}, which other targets may share; `shoal volume rm` removes it"
+        ));
+    }
     let names = Vec::from_iter(volumes.iter().cloned()).join(", ");
     ensure!(
         !names.contains("{{"),
         "a volume's name is a template: omit --volumes, and use `shoal volume rm`"
     );
     if !confirm_or_require_force(
-        args.force || cluster.is_none() || volumes.is_empty(),
+        args.force || is_dev || volumes.is_empty(),
         &format!("the data in {names}"),
     )? {
         return Err(Exit(1).into());
     }
-    let connection = client.connect().await?;
-    let client = Client::over(connection.clone());
     let name = match connection
         .control()
         .get_stack(v1::GetStackRequest {

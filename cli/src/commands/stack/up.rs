@@ -3,15 +3,16 @@
 use super::{
     Client,
     deploy::{self, DeployArgs},
+    destination::{Destination, FOLDER_LABEL, services_of},
 };
 use crate::{
     commands::{
         backup::{DEFAULT_STORE, default_policy, store::stores},
         now,
-        service::{WaitArgs, list_services},
+        service::{WaitArgs, get_service, list_services},
     },
     compose_files::{ComposeArgs, Project},
-    connect::{Connection, local},
+    connect::Connection,
     failure::Exit,
     output::{note_line, one_line, print},
     progress::Omissions,
@@ -21,8 +22,9 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
+use shoal_compose::Loaded;
 use shoal_core::model::{HttpRoute, Protocol, RestartCondition, RoutingSettings, StackSpec};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct UpArgs {
@@ -31,10 +33,10 @@ pub(crate) struct UpArgs {
     /// Do not follow the logs of the local cluster
     #[arg(short, long)]
     detach: bool,
-    /// Show the changes without applying them
+    /// Build the images and show the changes, without applying them
     #[arg(long)]
     plan: bool,
-    /// Remove services that are not in the Compose file any more
+    /// Remove services that are not in the Compose file, or in no active profile
     #[arg(long, visible_alias = "remove-orphans")]
     prune: bool,
     /// Build no image, and use the existing ones
@@ -43,67 +45,17 @@ pub(crate) struct UpArgs {
     /// Send registry credentials to the cluster, so that nodes can pull the images
     #[arg(long)]
     with_registry_auth: bool,
-    /// Do not ask before removing a target's routes or backup policies
+    /// Do not ask before removing routes or backup policies, or replacing another folder's stack
     #[arg(long)]
     force: bool,
-}
-
-/// A project, and the cluster that its commands act on.
-pub(super) struct Destination {
-    pub(super) project: Project,
-    pub(super) client: Client,
-    /// `None` for the local cluster.
-    pub(super) cluster: Option<String>,
-}
-
-impl Destination {
-    /// Only the command line can select another cluster than the local one.
-    pub(super) async fn find(client: &Client, compose: &ComposeArgs) -> Result<Self> {
-        let mut client = client.clone();
-        let host = &mut client.host;
-        if host.host.is_some() || host.context.is_some() {
-            return Err(crate::failure::usage(
-                "name the cluster with --to, which also takes a context",
-            ));
-        }
-        let project = Project::find(compose, host.to.as_deref())?;
-        host.context.clone_from(&project.context);
-        if host.context.is_none() {
-            host.host = Some(
-                std::path::absolute(local::cluster_socket().await)?
-                    .display()
-                    .to_string(),
-            );
-        }
-        let files = Vec::from_iter(
-            project
-                .files
-                .options
-                .files
-                .iter()
-                .filter_map(|it| it.name.rsplit('/').next()),
-        );
-        let cluster = project.context.clone();
-        note_line(&format!(
-            "Stack {} on {}, from {}",
-            project.stack,
-            cluster.as_deref().unwrap_or("the local cluster"),
-            files.join(", ")
-        ));
-        Ok(Self {
-            project,
-            client,
-            cluster,
-        })
-    }
 }
 
 pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
     let Destination {
         mut project,
         client,
-        cluster,
-    } = Destination::find(client, &args.compose).await?;
+        is_dev,
+    } = Destination::find(client, &args.compose, args.force).await?;
     let deploy = DeployArgs {
         compose: args.compose.clone(),
         prune: args.prune,
@@ -121,33 +73,66 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
         stack: None,
     };
     let (connection, loaded, mut spec) = deploy::load(&client, &deploy, &mut project.files).await?;
-    if cluster.is_some() {
-        let leak = "a service reads .env through env_file, although the target has its own variables; override env_file in the target's file";
-        Omissions(Vec::from_iter(
-            project.files.leaks_default_variables().then(|| leak.to_owned()),
-        ))
-        .report(args.compose.strict, "The stack was not changed.")?;
-        protect(&connection, &mut spec, &args).await?;
+    let mut exited = Vec::new();
+    if is_dev {
+        exited = services_of(&connection, &project.stack).await?;
+        exited.retain(|it| it.completed > 0 && it.running == 0 && !it.service.spec.mode.is_job());
+        exited.retain(|it| {
+            spec.services
+                .keys()
+                .any(|name| format!("{}_{name}", spec.name) == it.service.spec.name)
+        });
+        adapt_for_development(&mut spec, &loaded);
     } else {
-        let services = spec
-            .services
-            .iter_mut()
-            .filter(|(name, it)| !loaded.with_restart.contains(*name) && !it.mode.is_job());
-        services.for_each(|(_, it)| it.task.restart.condition = RestartCondition::None);
+        shared_parts(&project, &loaded).report(args.compose.strict, "The stack was not changed.")?;
+        protect(&connection, &mut spec, &args).await?;
     }
     let start = rfc3339(now());
     deploy::apply(connection.clone(), deploy, loaded, spec).await?;
     if args.plan {
         return Ok(());
     }
-    print_urls(&connection, &project.stack, cluster.is_none()).await?;
-    if args.detach || cluster.is_some() {
+    for service in exited.iter().map(|it| &it.service) {
+        if get_service(&connection, service.id.as_str()).await?.revision == service.revision {
+            client
+                .invoke(&["service", "update", "--force", &service.spec.name])
+                .await?;
+        }
+    }
+    print_urls(&connection, &project.stack, is_dev).await?;
+    if args.detach || !is_dev {
         return Ok(());
     }
     note_line("Following the logs. Ctrl-C leaves the stack running, and `shoal down` removes it.");
     client
         .invoke(&["stack", "logs", "--follow", "--since", &start, &project.stack])
         .await
+}
+
+fn adapt_for_development(spec: &mut StackSpec, loaded: &Loaded) {
+    for (name, service) in &mut spec.services {
+        service
+            .labels
+            .insert(FOLDER_LABEL.to_owned(), loaded.project_dir.clone());
+        if !loaded.with_restart.contains(name) && !service.mode.is_job() {
+            service.task.restart.condition = RestartCondition::None;
+        }
+    }
+}
+
+/// Describes what a target shares with others, although it is meant to be separate.
+fn shared_parts(project: &Project, loaded: &Loaded) -> Omissions {
+    let leak = "a service reads .env through env_file, although the target has its own variables; override env_file in the target's file";
+    let fixed = loaded
+        .own_volumes
+        .iter()
+        .filter(|it| project.files.options.name.is_some() && !it.contains(&project.stack));
+    let fixed = fixed.map(|it| format!("the volume {it} has a fixed name, so other targets on this cluster share its data; rename it in the target's file"));
+    Omissions(
+        fixed
+            .chain(project.files.leaks_default_variables().then(|| leak.to_owned()))
+            .collect(),
+    )
 }
 
 /// Gives a target's data the default backup policy, and asks before the deploy removes a route or a policy.
@@ -251,7 +236,7 @@ async fn print_urls(connection: &Connection, stack: &str, is_local: bool) -> Res
             .iter()
             .filter(|it| it.protocol == Protocol::Tcp && it.published != 0);
         let ports = ports.map(|it| match it.host_ip.filter(|it| !it.is_unspecified()) {
-            Some(address) => std::net::SocketAddr::new(address, it.published).to_string(),
+            Some(address) => SocketAddr::new(address, it.published).to_string(),
             None if is_local => format!("localhost:{}", it.published),
             None => format!("port {} of the nodes", it.published),
         });

@@ -3,10 +3,7 @@
 use super::Cluster;
 use crate::bench::report::{Better, Figure, Report};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{
-    Host,  Lan, Netns, WAIT_TIMEOUT,  curl,  leader, until_precise,
-    wait_nodes,
-};
+use shoal_tests::{Host, Lan, Netns, WAIT_TIMEOUT, curl, leader, until_precise, wait_nodes};
 use std::{
     io::{Write as _, read_to_string},
     path::Path,
@@ -57,7 +54,10 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
 }
 
 fn measure_failover(mut cluster: Cluster, report: &mut Report) -> Result<()> {
-    cluster.hosts[0].create_web("web", &["--network=front", "--mode=global", "--route=localhost:80"])?;
+    cluster.hosts[0].create_web(
+        "web",
+        &["--network=front", "--mode=global", "--route=localhost:80"],
+    )?;
     for (name, is_leader) in [
         ("A floating address answers after its node loses power", false),
         ("The same, if that node was the leader", true),
