@@ -518,9 +518,12 @@ mod tests {
             ("unix://relative", "usage"),
             ("tcp://", "usage"),
             ("http://x", "usage"),
+            ("ssh://me@x:2", "ssh me@x:2"),
+            ("ssh://-x", "usage"),
             ("x:port", "usage"),
         ] {
             let got = match parse_host(text, TlsFiles::default()) {
+Ok(Host::Ssh { destinations, .. }) => format!("ssh {}", destinations[0]),
                 Ok(Host::Socket(path)) => format!("unix {}", path.display()),
                 Ok(Host::Tcp { addresses, .. }) => format!("tcp {}", addresses.concat()),
                 Err(_) => "usage".to_owned(),

@@ -106,7 +106,7 @@ pub(crate) struct TestManager {
 impl TestManager {
     /// Bootstraps a new cluster in `<state>/raft`.
     pub(crate) async fn bootstrap(state: &Path) -> Self {
-        let bootstrapped = Manager::bootstrap(BootstrapConfig {
+        let bootstrapped = Box::pin(Manager::bootstrap(BootstrapConfig {
             containers: Default::default(),
             dir: state.join("raft"),
             spec: shoal_core::model::ClusterSpec {
@@ -117,10 +117,10 @@ impl TestManager {
             availability: Availability::Active,
             pools: RequestedPools::default(),
             routes: Vec::new(),
-        })
+        }))
         .await
         .unwrap();
-        Box::pin(Self::start(state, bootstrapped.credentials)).await
+        Self::start(state, bootstrapped.credentials).await
     }
 
     /// Joins a new manager in `<state>/raft` to the cluster of `other`. It is serving on return, but may not

@@ -113,9 +113,13 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
             "It may run a release without that setting: upgrade all managers, then run the command again.",
         ));
     }
+    report(connection, args, &stored).await
+}
+
+async fn report(connection: &Connection, args: &UpdateArgs, stored: &v1::ClusterSpec) -> Result<()> {
     print("Cluster updated.\n")?;
-    if dashboard_host.is_some() {
-        print_dashboard(&stored)?;
+    if args.dashboard_host.is_some() {
+        print_dashboard(stored)?;
     }
     match args.settings.autolock {
         Some(true) => {

@@ -148,7 +148,7 @@ fn give_socket_to_caller(dirs: &DevDirs) {
     };
     match std::os::unix::fs::lchown(dirs.socket(), Some(user), None) {
         Ok(()) => {
-            note("Your account can now use it without sudo. That equals root's access to this machine.")
+            note("Your account can now use it without sudo. That equals root's access to this machine.");
         }
         Err(error) => note(&format!(
             "shoal: other commands need sudo, because the socket's owner cannot be changed: {error}"
