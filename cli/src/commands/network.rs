@@ -7,7 +7,7 @@ mod inspect;
 mod ls;
 mod prune;
 mod rm;
-mod verify;
+pub(super) mod verify;
 
 pub(crate) use inspect::network_json;
 pub(crate) use ls::list_networks;

@@ -12,7 +12,7 @@ use super::{
     update::fetch_cluster,
 };
 use crate::{
-    commands::{backup::location::LocationArgs, node::list_nodes},
+    commands::{backup::location::LocationArgs, network::verify, node::list_nodes},
     connect::{Connection, Host, ssh::Destination},
     context::{Context, Learned, add_missing, context_path},
     failure::{hinted, usage},
@@ -23,7 +23,7 @@ use crate::{
 use anyhow::{Context as _, Result};
 use futures::future::join_all;
 use shoal_api::v1;
-use shoal_core::model::Role;
+use shoal_core::{model::Role, problems::is_distance};
 use std::{path::PathBuf, time::Duration};
 
 /// The smallest number of managers that survives the loss of one.
@@ -338,7 +338,7 @@ async fn record_roles(client: &Client, name: &str, servers: &[Server]) -> Result
 
 async fn finish(client: &Client, args: &SetupArgs, servers: &[Server]) -> Result<()> {
     let name = &args.name;
-    client.invoke(&["network", "verify"]).await.map_err(|error| {
+    verify::check(client, is_distance).await.map_err(|error| {
         hinted(
             format!("the network's check has failed: {error:#}"),
             "Open UDP 2378 and 51877 between the servers, and repeat the command.",

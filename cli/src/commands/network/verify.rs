@@ -29,6 +29,11 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct VerifyArgs {}
 
 pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
+    check(client, |_| false).await
+}
+
+/// Prints and judges the faults, except for the reported problems that `is_tolerated` accepts.
+pub(crate) async fn check(client: &Client, is_tolerated: fn(&str) -> bool) -> Result<()> {
     let connection = client.connect().await?;
     let nodes = list_nodes(&connection).await?;
     let tasks = async || {
@@ -48,7 +53,8 @@ pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
     let after = tasks().await?;
     let checked = responses.into_iter().map(|(node, response)| {
         let mut faults = match response {
-            Ok(response) => {
+            Ok(mut response) => {
+response.problems.retain(|it| !is_tolerated(&it.what));
                 let mut faults = missing_addresses(&node.node.id, [&before, &after], &response.addresses);
                 faults.extend(Fault::from_response(response));
                 faults
