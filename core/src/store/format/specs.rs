@@ -4,13 +4,13 @@
 //! until it has been given a format here or, for `ContainerSpec`, in `container_fields`.
 
 use super::{
-    AUTOMATION, BACKUPS, DATA_IDENTITIES, ENCRYPTED_NETWORKS, NODE_NETWORKS, NODE_SCOPE, ROLES, ROUTES,
+    AUTOMATION, BACKUPS, DATA_IDENTITIES, ENCRYPTED_NETWORKS, NODE_NETWORKS, NODE_SCOPE, ROLES, ROUTES, SITES,
 };
 use crate::{
     constraint, container_fields,
     model::{
         Addresses, AutomationSpec, AutomationStatus, BackupPolicy, BackupStore, ClusterSpec, CredentialKind,
-        Dependency, NetworkSpec, NetworkUse, OperationVolume, Protocol, PublishedPort, RoutingSpec, S3Bucket,
+        Dependency, HttpRoute, NetworkSpec, NetworkUse, OperationVolume, Protocol, PublishedPort, RoutingSpec, S3Bucket,
         Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, StoreLocation, TaskSpec,
         UpdateConfig, UpdateState, User, UserRole,
     },
@@ -42,9 +42,11 @@ pub fn required(object: &Object) -> u32 {
         Object::Service(service) => newest([
             service_format(&service.spec),
             since(4, is_rollback(service)),
+            since(SITES, service.previous_spec.iter().any(|it| !it.publish_from.is_empty())),
+            since(SITES, service.update.iter().flat_map(|it| &it.moved_routes).any(HttpRoute::needs_format_18)),
             since(16, service.automation != AutomationStatus::default()),
         ]),
-        Object::Revision(revision) if !revision.publish_from.is_empty() => super::SITES,
+        Object::Revision(revision) if !revision.publish_from.is_empty() => SITES,
         Object::Revision(revision) => task_format(&revision.task),
         Object::Task(task) => since(8, task.stop != StopOptions::default()),
         Object::Stack(stack) => {
@@ -102,7 +104,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         newest(backup.iter().map(policy_format)),
         constraints_format(&routing.nodes),
         since(15, *routing != default.routing),
-        since(super::SITES, routing.options != default.routing.options),
+        since(SITES, routing.options != default.routing.options),
         since(17, !dashboard_host.is_empty()),
     ])
 }
@@ -166,7 +168,7 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         since(5, mode.is_job()),
         since(8, own.is_some()),
         since(15, *routing != RoutingSpec::default()),
-        since(super::SITES, routing.newest_restriction().is_some()),
+        since(SITES, routing.newest_restriction().is_some()),
         since(16, *automation != AutomationSpec::default()),
         since(NODE_SCOPE, own.as_ref().is_some_and(|own| own.node_scoped)),
     ])
