@@ -523,7 +523,7 @@ mod tests {
             ("x:port", "usage"),
         ] {
             let got = match parse_host(text, TlsFiles::default()) {
-Ok(Host::Ssh { destinations, .. }) => format!("ssh {}", destinations[0]),
+                Ok(Host::Ssh { destinations, .. }) => format!("ssh {}", destinations[0]),
                 Ok(Host::Socket(path)) => format!("unix {}", path.display()),
                 Ok(Host::Tcp { addresses, .. }) => format!("tcp {}", addresses.concat()),
                 Err(_) => "usage".to_owned(),

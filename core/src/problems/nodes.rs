@@ -55,7 +55,11 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
             |it| it.name(),
         )
     };
-    let reported = node.description.iter().flat_map(|it| &it.problems).filter(|it| !super::is_distance(&it.what));
+    let reported = node
+        .description
+        .iter()
+        .flat_map(|it| &it.problems)
+        .filter(|it| !super::is_distance(&it.what));
     let mut problems = Vec::from_iter(reported.map(|it| subject.has(kind(it), &it.what, &it.remedy)));
     for condition in seen.conditions.get(&node.id).into_iter().flatten() {
         if problems.iter().all(|it| it.kind != condition.name()) {

@@ -348,7 +348,9 @@ async fn finish(client: &Client, args: &SetupArgs, servers: &[Server]) -> Result
         backups::schedule(client, name).await?;
     }
     if client.invoke(&["status"]).await.is_err() {
-        note_line(&format!("shoal: warning: the cluster has problems; see `shoal status --to {name}`"));
+        note_line(&format!(
+            "shoal: warning: the cluster has problems; see `shoal status --to {name}`"
+        ));
     }
     let addresses = join_all(servers.iter().map(checks::public_address)).await;
     let addresses = Vec::from_iter(addresses.iter().flatten().map(ToString::to_string)).join(", ");

@@ -54,7 +54,7 @@ pub(crate) async fn check(client: &Client, is_tolerated: fn(&str) -> bool) -> Re
     let checked = responses.into_iter().map(|(node, response)| {
         let mut faults = match response {
             Ok(mut response) => {
-response.problems.retain(|it| !is_tolerated(&it.what));
+                response.problems.retain(|it| !is_tolerated(&it.what));
                 let mut faults = missing_addresses(&node.node.id, [&before, &after], &response.addresses);
                 faults.extend(Fault::from_response(response));
                 faults

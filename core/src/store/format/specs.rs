@@ -10,9 +10,9 @@ use crate::{
     constraint, container_fields,
     model::{
         Addresses, AutomationSpec, AutomationStatus, BackupPolicy, BackupStore, ClusterSpec, CredentialKind,
-        Dependency, HttpRoute, NetworkSpec, NetworkUse, OperationVolume, Protocol, PublishedPort, RoutingSpec, S3Bucket,
-        Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions, StoreLocation, TaskSpec,
-        UpdateConfig, UpdateState, User, UserRole,
+        Dependency, HttpRoute, NetworkSpec, NetworkUse, OperationVolume, Protocol, PublishedPort,
+        RoutingSpec, S3Bucket, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions,
+        StoreLocation, TaskSpec, UpdateConfig, UpdateState, User, UserRole,
     },
     rejection::Rejection,
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object},
@@ -42,8 +42,18 @@ pub fn required(object: &Object) -> u32 {
         Object::Service(service) => newest([
             service_format(&service.spec),
             since(4, is_rollback(service)),
-            since(SITES, service.previous_spec.iter().any(|it| !it.publish_from.is_empty())),
-            since(SITES, service.update.iter().flat_map(|it| &it.moved_routes).any(HttpRoute::needs_format_18)),
+            since(
+                SITES,
+                service.previous_spec.iter().any(|it| !it.publish_from.is_empty()),
+            ),
+            since(
+                SITES,
+                service
+                    .update
+                    .iter()
+                    .flat_map(|it| &it.moved_routes)
+                    .any(HttpRoute::needs_format_18),
+            ),
             since(16, service.automation != AutomationStatus::default()),
         ]),
         Object::Revision(revision) if !revision.publish_from.is_empty() => SITES,
