@@ -208,6 +208,9 @@ impl Builder<'_> {
             .resolve_local(&reference)
             .await
             .map_err(|error| failed(error_chain(&error)))?;
+        self.spec
+            .check_image(&reference, local.is_some())
+            .map_err(failed)?;
         let digest = match local {
             Some(digest) if !self.spec.pull || reference.digest().is_some() => digest,
             Some(_) | None => {
@@ -298,7 +301,12 @@ impl Builder<'_> {
         );
         let is_listed = is_target && !self.spec.is_intermediate;
         let prefix = if is_listed { FINAL_IMAGE_PREFIX } else { "" };
-        let key = format!("{prefix}{}", built.key.with_extra(&described));
+        let key = format!(
+            "{prefix}{}",
+            built
+                .key
+                .with_extra(&(described + self.spec.stack.as_deref().unwrap_or_default()))
+        );
         let cached = match self.spec.no_cache {
             true => None,
             false => images

@@ -117,7 +117,15 @@ impl StageBuilder<'_> {
             .take(16)
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        format!("build-cache-{digits}")
+        // Outside the hash, whose input the Dockerfile controls.
+        let stack = self
+            .builder
+            .spec
+            .stack
+            .as_ref()
+            .map(|it| format!("-{it}"))
+            .unwrap_or_default();
+        format!("build-cache-{digits}{stack}")
     }
 
     /// Creates an empty cache, or records the use of an existing one as its directory's time. The runtime

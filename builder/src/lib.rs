@@ -7,6 +7,7 @@
 mod attributes;
 mod build;
 mod cache_mount;
+mod confinement;
 mod context;
 mod copy;
 mod copy_tree;

@@ -48,6 +48,8 @@ pub struct BuildSpec {
     pub all_stages: bool,
     /// Whether to store the result as build cache, which hides it from the image list.
     pub is_intermediate: bool,
+    /// The stack to which an operator's build is confined.
+    pub stack: Option<String>,
 }
 
 /// A build secret. Zeroed on drop and redacted in `Debug` output.

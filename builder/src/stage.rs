@@ -29,6 +29,8 @@ use std::{
 
 /// The host name in RUN steps. As in BuildKit, it is fixed so that it does not make images differ.
 const DEFAULT_HOSTNAME: &str = "buildkitsandbox";
+/// The exit code after SIGKILL.
+const KILLED: i32 = 137;
 
 /// The state of a stage after the steps so far.
 #[derive(Clone, Debug)]
@@ -65,6 +67,7 @@ impl StageBuilder<'_> {
                 run.network.clone_from(&self.builder.spec.network);
             }
         }
+        self.builder.spec.check_action(&step.action)?;
         let status = self.builder.progress(self.stage, step.line, &step.text);
         if step.action == Action::Configure {
             self.built.unreported.push(status);
@@ -165,7 +168,13 @@ impl StageBuilder<'_> {
 
     /// Returns the cache key of the step's result.
     async fn key(&self, action: &Action, fetched: Option<&Downloads>) -> Result<Key, String> {
-        let parent = &self.built.key;
+        let own = self
+            .builder
+            .spec
+            .stack
+            .as_ref()
+            .map(|it| self.built.key.with_extra(&format!("stack {it}")));
+        let parent = own.as_ref().unwrap_or(&self.built.key);
         Ok(match action {
             Action::Configure => *parent,
             Action::MakeDirectory(step) => parent.make_directory(step),
@@ -354,8 +363,12 @@ impl StageBuilder<'_> {
         if exit != 0 {
             // Docker's clients match this text.
             let command = step.arguments.join(" ");
+            let limit = self.builder.spec.limits.memory.filter(|_| exit == KILLED);
+            let limit = limit
+                .map(|it| format!(" (its memory is limited to {} MiB)", it >> 20))
+                .unwrap_or_default();
             return Err(format!(
-                "The command '{command}' returned a non-zero code: {exit}"
+                "The command '{command}' returned a non-zero code: {exit}{limit}"
             ));
         }
         let before = runtime.images().mount_read_only(&self.built.image).await;

@@ -40,6 +40,12 @@ pub fn check_task_access(view: &StoreView, rights: &UserRights, task: &Task) -> 
 
 /// Checks the name of an image before it is resolved. Project files stay on the nodes after their stack is removed.
 pub fn check_image(view: &StoreView, rights: &UserRights, image: &str) -> Verdict {
+    if let Some(stack) = crate::model::built_stack(image) {
+        return options::reject_any([(
+            !rights.has_stack(stack),
+            "the images that another stack's operator has built",
+        )]);
+    }
     if !is_project_image(image) {
         return check_registry(view, image);
     }

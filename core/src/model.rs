@@ -86,7 +86,7 @@ pub use payload::{
 pub use port_source::{PortSource, parse_subnet};
 pub use project::{
     PROJECT_CHOSEN_LABEL, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL,
-    file_identity, is_project_image, project_digest, project_stack,
+    built_image, built_stack, file_identity, is_project_image, project_digest, project_stack,
 };
 pub use resources::{CpuNanos, Resources};
 pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
@@ -98,8 +98,9 @@ pub use route_options::{ANY_HOST, PathMatch, RouteOptions, RoutingOptions};
 pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox};
 pub use service::{
     Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,
-    PublishedPort, REMOVE_AT_END, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service,
-    ServiceSpec, StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
+    PublishedPort, REMOVE_AT_END, RUN_OF, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey,
+    Service, ServiceSpec, StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
+    VolumeNode,
 };
 pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,

@@ -32,6 +32,7 @@ mod route_conflicts;
 mod route_warnings;
 mod routing;
 mod service;
+mod service_run;
 mod stack;
 #[cfg(test)]
 mod tests;
@@ -66,6 +67,7 @@ pub use hook::HookRun;
 pub use pause::UpdateTarget;
 pub use routing::RoutingChange;
 use service::ServiceUpdate;
+pub use service_run::{RunOptions, RunSource};
 use transaction::Transaction;
 pub use user::UserChange;
 pub use volume_operation::{OperationProgress, OperationRequest, RestoredVolume};
@@ -107,6 +109,10 @@ pub enum Request {
     PauseUpdate {
         target: UpdateTarget,
         resume: bool,
+    },
+    RunService {
+        source: RunSource,
+        options: RunOptions,
     },
     /// Scales several services atomically.
     ScaleServices {
@@ -440,6 +446,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
             previous_spec::restore(tx, reference, *version)
         }
         Request::PauseUpdate { target, resume } => pause::set(tx, target, *resume),
+        Request::RunService { source, options } => service_run::start(tx, source, options),
         Request::ScaleServices { scales } => service::scale(tx, scales),
         Request::CreateContainer { spec, any_node } => container::create(tx, spec, *any_node),
         Request::ChangeContainer {

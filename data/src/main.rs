@@ -38,6 +38,11 @@ const MAX_THREADS: usize = 8;
 
 #[expect(clippy::print_stderr, reason = "there is no control socket to report to")]
 fn main() -> ExitCode {
+    if std::env::args().nth(1).as_deref() == Some("probe") {
+        return probe()
+            .inspect_err(|error| eprintln!("{error}"))
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     match prepare().and_then(|()| control::serve(run)) {
         Ok(code) => code,
         Err(error) => {
@@ -45,6 +50,16 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
+}
+
+/// Lists the store whose location is on standard input, so that `cluster setup` can check keys before it installs.
+fn probe() -> std::result::Result<(), Box<dyn std::error::Error>> {
+    prepare()?;
+    let location = serde_json::from_reader(io::stdin())
+        .ok()
+        .ok_or("expected the location of a store")?;
+    storage::connect(&location)?.directories("volumes")?;
+    Ok(())
 }
 
 fn prepare() -> io::Result<()> {

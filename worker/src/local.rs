@@ -152,9 +152,17 @@ impl Local for LocalService {
         ))
     }
 
-    async fn node_usage(&self, _: Request<v1::NodeUsageRequest>) -> RpcResult<v1::NodeUsageResponse> {
+    async fn node_usage(&self, request: Request<v1::NodeUsageRequest>) -> RpcResult<v1::NodeUsageResponse> {
         let latest = self.worker.borrow().as_ref().map(|worker| worker.usage.latest());
-        Ok(Response::new(latest.unwrap_or_default()))
+        let host = if request.get_ref().host {
+            crate::usage::of_host(self.runtime.clone()).await
+        } else {
+            None
+        };
+        Ok(Response::new(v1::NodeUsageResponse {
+            host,
+            ..latest.unwrap_or_default()
+        }))
     }
 
     async fn node_usage_history(

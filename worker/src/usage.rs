@@ -51,6 +51,28 @@ impl RecordedUsage {
     }
 }
 
+/// Reads the machine's load and disk. A hung disk blocks only one thread.
+pub(crate) async fn of_host(runtime: Runtime) -> Option<v1::HostUsage> {
+    static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let guard = READING.lock().await;
+    let read = move || {
+        let (disk, _guard) = (runtime.disk_space().ok(), guard);
+        let (disk_used, disk_free) = disk.map(|it| (it.used, it.free)).unwrap_or_default();
+        let load = std::fs::read_to_string("/proc/loadavg")
+            .ok()?
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()?;
+        Some(v1::HostUsage {
+            load,
+            disk_used,
+            disk_free,
+        })
+    };
+    tokio::task::spawn_blocking(read).await.ok()?
+}
+
 /// Records usage until the handle is dropped.
 pub(crate) fn spawn(
     runtime: &Runtime,

@@ -178,6 +178,7 @@ pub(super) fn check_network(spec: &NetworkSpec, stack: &str) -> Verdict {
 pub(super) fn check_labels(labels: &Labels, stack: &str) -> Verdict {
     let is_reserved = |(key, value): &(&String, &String)| match key.as_str() {
         STACK_LABEL => *value != stack,
+        crate::model::RUN_OF | crate::model::AWAITS_CLIENT => false,
         PROJECT_FOLDER_LABEL | PROJECT_SEED_LABEL => value.contains("{{"),
         _ => key.starts_with("shoal.") || key.starts_with("com.docker.swarm."),
     };

@@ -48,3 +48,16 @@ pub fn project_stack(reference: &str) -> Option<&str> {
     let (_, stack) = tag.split_once('-')?;
     (!tag.contains(['@', '/', ':'])).then_some(stack)
 }
+
+const BUILD_REPOSITORIES: &str = "shoal.invalid/builds/";
+
+/// Returns the name of an image that an operator builds. No other stack resolves that name.
+pub fn built_image(stack: &str, service: &str) -> String {
+    format!("{BUILD_REPOSITORIES}{}:{stack}", service.to_ascii_lowercase())
+}
+
+/// Returns the stack in such a name, which may have a digest.
+pub fn built_stack(reference: &str) -> Option<&str> {
+    let name = reference.strip_prefix(BUILD_REPOSITORIES)?.split('@').next()?;
+    Some(name.split_once(':').map_or("latest", |(_, tag)| tag))
+}

@@ -19,6 +19,9 @@ use std::{
 /// service with one task that is never restarted.
 pub const REMOVE_AT_END: &str = "shoal.remove-at-end";
 
+/// Marks the job of a `service run`, and names its service.
+pub const RUN_OF: &str = "shoal.run-of";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub id: ServiceId,

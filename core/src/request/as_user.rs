@@ -1,7 +1,8 @@
 //! Plans an operator's request, and rejects it if any of its changes leaves the operator's stacks.
 
 use super::{
-    AutomationChange, Request, Response, RoutingChange, UpdateTarget,
+    AutomationChange, OperationRequest, Request, Response, RoutingChange, RunSource, UpdateTarget,
+    VolumeChange,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -10,6 +11,7 @@ use crate::{
     resolve,
     store::StoreView,
     user_scope::{payload_stack, stack_name},
+    volumes::owners::{VolumeClaim, overlap},
 };
 
 pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> PlanResult<Response> {
@@ -20,6 +22,27 @@ pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> 
     let rights = &user
         .ok_or_else(|| forbidden(format!("user {name} is not an operator")))?
         .rights;
+    if let Request::ChangeVolumes(VolumeChange::Start {
+        request:
+            OperationRequest::Backup {
+                names,
+                store,
+                consistency,
+                ..
+            },
+        ..
+    }) = request
+    {
+        if store.is_some() || consistency.is_some() {
+            return Err(forbidden(
+                "only administrators may choose another store or consistency than the policy's",
+            ));
+        }
+        names
+            .iter()
+            .try_for_each(|name| check_backup(tx.base(), rights, name))?;
+        return super::write(tx, request);
+    }
     check_target(tx.base(), rights, request)?;
     let response = super::write(tx, request)?;
     let confinement = Confinement::new(rights, tx.base(), &tx.view);
@@ -27,6 +50,19 @@ pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> 
         .try_for_each(|change| confinement.check_change(change))?;
     check_retention(tx.base(), &tx.view)?;
     Ok(response)
+}
+
+/// Checks that only the operator's stacks use a volume, because its backup freezes all of its users.
+fn check_backup(view: &StoreView, rights: &UserRights, name: &str) -> PlanResult<()> {
+    let mut claims = view.services().flat_map(|it| VolumeClaim::of_service(view, it));
+    if crate::user_scope::volume_filter(view, rights)(name)
+        && claims.all(|it| rights.has_stack(&it.stack) || !overlap(&it.pattern, name))
+    {
+        return Ok(());
+    }
+    Err(forbidden(format!(
+        "expected a volume that only your stacks use, found {name:?}"
+    )))
 }
 
 /// Checks the object that the request names. Without this, errors and empty plans would describe other stacks.
@@ -51,6 +87,14 @@ fn check_target(view: &StoreView, rights: &UserRights, request: &Request) -> Pla
             AutomationChange::Job { reference, .. } | AutomationChange::Rebalance { reference },
         ) => service(reference),
         Request::ScaleServices { scales } => scales.iter().try_for_each(|(reference, _)| service(reference)),
+        Request::RunService {
+            source: RunSource::Deployed(reference),
+            ..
+        } => service(reference),
+        Request::RunService {
+            source: RunSource::Inactive(file),
+            ..
+        } => check_stack(rights, &file.name),
         Request::DeployStack { spec, .. } => check_stack(rights, &spec.name),
         Request::RollbackStack { reference, .. }
         | Request::RemoveStack { reference }

@@ -201,7 +201,7 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> PlanR
 }
 
 /// Rejects a service command on a standalone container, and suggests the container command.
-fn reject_container(service: &Service, command: &str) -> PlanResult<()> {
+pub(super) fn reject_container(service: &Service, command: &str) -> PlanResult<()> {
     if service.spec.own.is_none() {
         return Ok(());
     }
@@ -213,13 +213,23 @@ fn reject_container(service: &Service, command: &str) -> PlanResult<()> {
 /// Creates a service with its first revision. The spec must be valid.
 pub(super) fn insert(
     tx: &mut Transaction<'_>,
+    spec: ServiceSpec,
+    stack: Option<(&StackId, &StackSpec)>,
+) -> PlanResult<ServiceId> {
+    insert_with(tx, spec, stack, &[])
+}
+
+/// Like `insert`, but prefers these versions of secrets and configs to the newest.
+pub(super) fn insert_with(
+    tx: &mut Transaction<'_>,
     mut spec: ServiceSpec,
     stack: Option<(&StackId, &StackSpec)>,
+    kept: &[PayloadKey],
 ) -> PlanResult<ServiceId> {
     previous_spec::drop_unstorable(tx, &mut spec);
     let automation = automation::adopt_spec(&mut spec, None, tx.wall);
     let endpoint = endpoint::build(tx, &spec, stack.map(|(_, spec)| spec), None)?;
-    let payloads = payload::resolve_versions(&tx.view, &spec, stack.map(|(_, spec)| spec), &[])?;
+    let payloads = payload::resolve_versions(&tx.view, &spec, stack.map(|(_, spec)| spec), kept)?;
     let awaits_dependencies = !spec.depends_on.is_empty();
     let id = match &spec.own {
         Some(standalone) => {
@@ -412,7 +422,7 @@ pub(super) fn warnings(spec: &ServiceSpec) -> Vec<String> {
     warnings
 }
 
-fn check(spec: &ServiceSpec, stack: Option<&String>) -> Result<(), Rejection> {
+pub(super) fn check(spec: &ServiceSpec, stack: Option<&String>) -> Result<(), Rejection> {
     Rejection::from_field_errors(validate::service_of_stack(spec, stack.map(String::as_str)))
         .map_or(Ok(()), Err)
 }

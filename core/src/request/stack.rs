@@ -3,9 +3,12 @@
 //! A deploy compares each stored network and service with the requested one. It reports the changes, and any
 //! manual changes since the last deploy. The compose file takes precedence.
 
+mod inactive;
 mod names;
 mod one_offs;
 mod payloads;
+
+pub(super) use inactive::add_missing_objects;
 
 use super::{
     Response, StackAction, StackChange, StackNetworkChange, endpoint, network, payload, service,
@@ -81,6 +84,7 @@ fn apply(
     let desired: BTreeSet<&String> = stored.services.values().map(|service| &service.name).collect();
     let (kept, undeclared): (Vec<_>, Vec<_>) = stack_services(tx.base(), &id)
         .into_iter()
+        .filter(|service| !super::service_run::is_active(tx.base(), service))
         .partition(|service| desired.contains(&service.spec.name));
     // Prune first, which frees ports and addresses for the other services.
     for service in undeclared.iter().filter(|_| prune) {

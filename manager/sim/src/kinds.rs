@@ -33,6 +33,7 @@ kinds! {
         RestorePreviousSpec: Request::RestorePreviousSpec { .. },
         PauseUpdate: Request::PauseUpdate { .. },
         ScaleServices: Request::ScaleServices { .. },
+        RunService: Request::RunService { .. },
         DeployStack: Request::DeployStack { .. },
         RollbackStack: Request::RollbackStack { .. },
         RemoveStack: Request::RemoveStack { .. },

@@ -75,7 +75,11 @@ impl Operator {
                 let automated: Vec<_> = automated.copied().collect();
                 automation_request(rng.pick(&automated).or(rng.pick(&services))?, rng)
             }
-            80..93 => update_request(rng.pick(&services)?, rng),
+            80..91 => update_request(rng.pick(&services)?, rng),
+            91..93 => Some(Request::RunService {
+                source: shoal_core::request::RunSource::Deployed(rng.pick(&services)?.spec.name.clone()),
+                options: Default::default(),
+            }),
             93..98 => Some(payload_request(view, rng)),
             _ => cluster_request(view, rng),
         }

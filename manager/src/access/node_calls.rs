@@ -5,11 +5,12 @@ use shoal_api::{
     audit::decode,
     convert::{Details, status},
     forward::FORWARD_PORT_PATH,
-    v1::{self, ErrorCode, image_import_request::Request as Import},
+    v1::{self, ErrorCode, image_build_request::Request as Build, image_import_request::Request as Import},
 };
 use shoal_core::{
-    model::{is_project_image, project_stack},
-    store::StoreView,
+    confinement,
+    model::{built_stack, is_project_image, project_stack},
+    store::{StoreView, format},
     user_scope,
 };
 use tonic::Status;
@@ -32,9 +33,37 @@ pub(super) fn check(scope: &CallScope, view: &StoreView, path: &str, message: &[
         "/shoal.v1.Local/ImageImport" => decode::<v1::ImageImportRequest>(message).is_some_and(
             |it| matches!(it.request, Some(Import::Options(options)) if is_own(&options.reference)),
         ),
-        "/shoal.v1.Local/ImageResolve" => {
-            decode::<v1::ImageResolveRequest>(message).is_some_and(|it| is_own(&it.reference))
+        "/shoal.v1.Local/ImageBuild" => {
+            match decode::<v1::ImageBuildRequest>(message).and_then(|it| it.request) {
+                Some(Build::Options(it))
+                    if !it.stack.is_empty()
+                        && scope.rights().is_some_and(|rights| rights.has_stack(&it.stack)) =>
+                {
+                    // An earlier release would ignore the stack.
+                    if view
+                        .nodes()
+                        .filter_map(|it| it.description.as_ref())
+                        .any(|it| it.model_version < format::SITES)
+                    {
+                        return Err(status(Details::new(
+                            ErrorCode::Forbidden,
+                            "operators can build once all nodes are upgraded",
+                        )));
+                    }
+                    it.references
+                        .iter()
+                        .all(|name| built_stack(name) == Some(&it.stack))
+                }
+                _ => false,
+            }
         }
+        "/shoal.v1.Local/ImageResolve" => decode::<v1::ImageResolveRequest>(message)
+            .zip(scope.rights())
+            .is_some_and(|(it, rights)| {
+                is_own(&it.reference)
+                    || (!is_project_image(&it.reference)
+                        && confinement::check_image(view, rights, &it.reference).is_ok())
+            }),
         "/shoal.v1.Local/ProjectFilesFetch" => {
             decode::<v1::ProjectFilesFetchRequest>(message).is_some_and(|it| is_project_image(&it.image))
         }
@@ -48,7 +77,7 @@ pub(super) fn check(scope: &CallScope, view: &StoreView, path: &str, message: &[
         .map(|rights| rights.stacks.join(", "))
         .unwrap_or_default();
     let message =
-        format!("on a node, you can use only the tasks and project files of your stacks ({stacks})");
+        format!("on a node, you can use only the tasks, builds and project files of your stacks ({stacks})");
     is_allowed
         .then_some(())
         .ok_or_else(|| status(Details::new(ErrorCode::Forbidden, message)))

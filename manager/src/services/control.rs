@@ -105,6 +105,15 @@ impl Control for ControlService {
             .map(Response::new)
     }
 
+    async fn run_service(
+        &self,
+        request: Request<v1::RunServiceRequest>,
+    ) -> RpcResult<v1::CreateServiceResponse> {
+        self.run(&CallScope::of(&request), request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,

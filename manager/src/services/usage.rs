@@ -40,14 +40,19 @@ impl Usage for UsageService {
         let view = CallScope::of(&request).view(self.handle.view());
         let request = request.into_inner();
         let mut calls = FuturesUnordered::new();
-        for (node, tasks) in started_tasks(&view, &request.service)? {
+        let (mut by_node, host) = (started_tasks(&view, &request.service)?, request.hosts);
+        for node in view.nodes().filter(|_| host) {
+            by_node.entry(&node.id).or_default();
+        }
+        for (node, tasks) in by_node {
             let Some(node) = view.node(node) else { continue };
             let mut client = self.nodes.client(&node.id);
             calls.push(async move {
                 (
                     node,
                     tasks,
-                    self.ask(node, client.node_usage(v1::NodeUsageRequest {})).await,
+                    self.ask(node, client.node_usage(v1::NodeUsageRequest { host }))
+                        .await,
                 )
             });
         }
@@ -145,6 +150,9 @@ fn add_tasks(
     tasks: &[&Task],
     reported: &v1::NodeUsageResponse,
 ) {
+    response
+        .hosts
+        .extend(reported.host.map(|it| (node.to_string(), it)));
     for task in tasks {
         let Some(usage) = reported.tasks.get(task.id.as_str()) else {
             continue;

@@ -76,6 +76,13 @@ impl Users for UsersService {
 
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIResponse> {
         Ok(Response::new(v1::WhoAmIResponse {
+            backup_stores: self
+                .handle
+                .view()
+                .backup_stores()
+                .filter(|it| !it.read_only)
+                .map(|it| it.name.clone())
+                .collect(),
             name: peer(&request).user().unwrap_or_default().0.to_owned(),
             rights: Some(
                 CallScope::of(&request)

@@ -78,6 +78,16 @@ impl VolumesService {
         request_id: &str,
         part: &str,
     ) -> Result<String, Status> {
+        self.start_as(&CallScope::All, request, request_id, part).await
+    }
+
+    async fn start_as(
+        &self,
+        scope: &CallScope,
+        request: OperationRequest,
+        request_id: &str,
+        part: &str,
+    ) -> Result<String, Status> {
         let seed = match request_id {
             "" => rand::random(),
             _ => Sha256::new()
@@ -88,10 +98,10 @@ impl VolumesService {
         };
         let id = OperationId::mint(&mut IdGen::new(seed));
         self.write(
-            Write::ChangeVolumes(VolumeChange::Start {
+            scope.write(Write::ChangeVolumes(VolumeChange::Start {
                 id: id.clone(),
                 request,
-            }),
+            })),
             "",
         )
         .await?;
@@ -246,7 +256,7 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::BackUpVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
-        let request = request.into_inner();
+        let (scope, request) = (CallScope::of(&request), request.into_inner());
         let consistency = request
             .consistency
             .map(|_| request.consistency().try_into())
@@ -258,7 +268,11 @@ impl Volumes for VolumesService {
             consistency,
             is_scheduled: false,
         };
-        self.start(backup, &request.request_id).await
+        let ids = vec![self.start_as(&scope, backup, &request.request_id, "").await?];
+        Ok(Response::new(v1::StartedOperations {
+            ids,
+            ..Default::default()
+        }))
     }
 
     async fn restore_volumes(
@@ -360,13 +374,19 @@ impl Volumes for VolumesService {
             .await,
         );
         let (view, progress) = (self.handle.view(), self.runner.progress(&id));
-        let operation = view.volume_operation(&id).ok_or_else(|| {
-            let details = Details::new(
-                ErrorCode::NotFound,
-                format!("operation {id} has ended, and its result is no longer stored"),
-            );
-            status(details.with_hint("see `shoal volume ls --cluster` and `shoal events`"))
-        })?;
+        let sees = CallScope::of(&request)
+            .rights()
+            .map(|rights| shoal_core::user_scope::volume_filter(&view, rights));
+        let operation = view
+            .volume_operation(&id)
+            .filter(|it| sees.is_none_or(|sees| it.volumes.iter().all(|it| sees(&it.name))))
+            .ok_or_else(|| {
+                let details = Details::new(
+                    ErrorCode::NotFound,
+                    format!("operation {id} has ended, and its result is no longer stored"),
+                );
+                status(details.with_hint("see `shoal volume ls --cluster` and `shoal events`"))
+            })?;
         Ok(Response::new(v1::AwaitOperationResponse {
             hostname: host_name(&view, &operation.node),
             operation: Some(operation.as_ref().clone().into()),

@@ -13,6 +13,32 @@ use tonic::Status;
 const MIN_MEMORY_BYTES: u64 = 6 << 20;
 
 impl LocalService {
+    /// Limits a build that shares its node with other users' tasks.
+    pub(super) fn confine_build(&self, options: &mut v1::ImageBuildOptions) -> Result<(), Status> {
+        let (half, wanted) = (
+            self.runtime.facts().memory / 2,
+            options.limits.as_ref().map_or(0, |it| it.memory_bytes),
+        );
+        if !options.stack.is_empty() {
+            // Other builds trust a listed key without having seen its files.
+            if wanted > half
+                || !options.remote.is_empty()
+                || options.context.starts_with(super::context::LISTED_PREFIX)
+            {
+                let message = format!(
+                    "an operator's build sends its own files, and gets at most {} MiB of memory",
+                    half >> 20
+                );
+                return Err(status(Details::new(ErrorCode::Forbidden, message)));
+            }
+            (options.limits, options.limit_memory) = (None, true);
+        }
+        if options.limit_memory {
+            options.limits.get_or_insert_default().memory_bytes = if wanted == 0 { half } else { wanted };
+        }
+        Ok(())
+    }
+
     pub(super) fn build_spec(&self, options: v1::ImageBuildOptions) -> Result<BuildSpec, Status> {
         let names: Vec<Reference> = options
             .references
@@ -74,6 +100,7 @@ impl LocalService {
                 .collect(),
             context_directory: options.context_directory,
             all_stages: options.all_stages,
+            stack: Some(options.stack).filter(|it| !it.is_empty()),
         })
     }
 

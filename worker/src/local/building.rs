@@ -38,13 +38,14 @@ impl LocalService {
         mut request: Streaming<v1::ImageBuildRequest>,
     ) -> Result<BuildProgress, Status> {
         let first = request.message().await?.and_then(|first| first.request);
-        let Some(Request::Options(options)) = first else {
+        let Some(Request::Options(mut options)) = first else {
             let details = Details::new(
                 ErrorCode::Invalid,
                 "the first message of a build must be its options",
             );
             return Err(status(details));
         };
+        self.confine_build(&mut options)?;
         let transfer = Transfer {
             key: options.context.clone(),
             remote: options.remote.clone(),

@@ -28,7 +28,7 @@ const MAX_CACHED_KEYS: usize = 1024;
 
 /// Prefix of a context key computed from file names, sizes and times, as BuildKit clients provide them. Such
 /// a key is trusted without verification, so it is only as reliable as modification times are.
-const LISTED_PREFIX: &str = "listed:";
+pub(super) const LISTED_PREFIX: &str = "listed:";
 
 /// Name of the context within its temporary directory.
 const CONTEXT_DIRECTORY: &str = "context";

@@ -143,6 +143,59 @@ impl ControlService {
         }
     }
 
+    pub(super) async fn run(
+        &self,
+        scope: &CallScope,
+        message: v1::RunServiceRequest,
+    ) -> Result<v1::CreateServiceResponse, Status> {
+        let v1::RunServiceRequest {
+            reference,
+            inactive,
+            entrypoint,
+            args,
+            env,
+            user,
+            workdir,
+            tty,
+            awaits_client,
+            replica,
+            request_id,
+        } = message;
+        let source = if inactive.is_some() {
+            let mut file: StackSpec = parse_spec(inactive)?;
+            images::check_limits(shoal_core::limits::stack(&file))?;
+            scope.check_images(
+                &self.handle.view(),
+                file.services.values().flat_map(|it| it.task.container.images()),
+            )?;
+            self.images.pin_stack(&mut file, true).await?;
+            request::RunSource::Inactive(Box::new(file))
+        } else {
+            request::RunSource::Deployed(reference)
+        };
+        let options = request::RunOptions {
+            entrypoint,
+            args,
+            env,
+            user,
+            workdir,
+            tty,
+            awaits_client,
+            replica,
+        };
+        match self
+            .propose(scope.write(Request::RunService { source, options }), &request_id)
+            .await?
+        {
+            Response::Service { id, warnings } => Ok(v1::CreateServiceResponse {
+                id: id.to_string(),
+                position: self.position(),
+                warnings,
+            }),
+            other => Err(unexpected_response(&other)),
+        }
+    }
+
     pub(super) async fn update(
         &self,
         scope: &CallScope,

@@ -204,7 +204,7 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
     };
     match path.rsplit('/').next().unwrap() {
         "Explain" | "Rebalance" | "GetService" | "RemoveService" | "RollbackService" | "ServiceHistory"
-        | "ServiceWhy" | "PauseUpdate" | "Promote" | "GetNetwork" | "RemoveNetwork" => {
+        | "RunService" | "ServiceWhy" | "PauseUpdate" | "Promote" | "GetNetwork" | "RemoveNetwork" => {
             json!({"reference": name})
         }
         "GetStack" | "StackHistory" | "RemoveStack" => json!({"reference": stack}),
@@ -225,6 +225,10 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         }
         "Attach" => json!({"attach": {"task": task}}),
         "ForwardPort" => json!({"task": task, "port": 80}),
+        "BackUpVolumes" => json!({"names": [name]}),
+        "ImageBuild" => {
+            json!({"options": {"stack": "shop", "references": [shoal_core::model::built_image(stack, "web")]}})
+        }
         "ListBackups" => json!({"volume": name}),
         "ProjectVolumeInspect" => json!({"name": name}),
         "ImageImport" => json!({"options": {"reference": files}}),
@@ -238,7 +242,8 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         }
         "Events" => json!({"since": 0, "until": crate::driver::wall_now().0}),
         "ListServices" | "ListStacks" | "ListNetworks" | "ListTasks" | "ListNodes" | "ListRoutes"
-        | "ListProblems" | "ListVolumes" | "Version" | "WhoAmI" | "CreateLoginCode" | "Logout" | "Tunnel" => {
+        | "AwaitOperation" | "ListProblems" | "ListVolumes" | "Version" | "WhoAmI" | "CreateLoginCode"
+        | "Logout" | "Tunnel" => {
             json!({})
         }
         other => panic!("add a request for {other}"),

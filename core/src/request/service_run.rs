@@ -1,0 +1,212 @@
+//! `service run`: runs one task with a service's image, environment, secrets, networks and data.
+//!
+//! The task belongs to a job of its own in the same stack, so its output and exit code outlast the client.
+
+use super::{
+    Response, service, stack,
+    transaction::{PlanResult, Transaction},
+};
+use crate::{
+    model::{
+        AWAITS_CLIENT, Addresses, HealthCheck, HealthTest, Mode, MountSource, RUN_OF, RestartCondition,
+        Service, ServiceSpec, Slot, StackSpec,
+    },
+    rejection::{Rejection, RejectionCode},
+    resolve,
+    store::StoreView,
+    templates,
+};
+use std::collections::BTreeMap;
+
+/// Limits a service's runs, including those that a lost client has not removed.
+const MAX_RUNS: u32 = 99;
+/// Leaves room for `-run-99` in a service's name.
+const MAX_STEM: usize = 56;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RunSource {
+    /// A reference to a service.
+    Deployed(String),
+    /// A deployed stack's file, reduced to one service of an inactive profile.
+    Inactive(Box<StackSpec>),
+}
+
+/// The ways in which a run differs from its service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunOptions {
+    pub entrypoint: Option<String>,
+    pub args: Vec<String>,
+    pub env: BTreeMap<String, String>,
+    pub user: Option<String>,
+    pub workdir: Option<String>,
+    pub tty: bool,
+    pub awaits_client: bool,
+    /// The replica whose data the run gets: a number or, for a global service, a node.
+    pub replica: Option<String>,
+}
+
+pub(super) fn start(
+    tx: &mut Transaction<'_>,
+    source: &RunSource,
+    options: &RunOptions,
+) -> PlanResult<Response> {
+    let view = tx.base();
+    let id = match source {
+        RunSource::Deployed(reference) => {
+            let origin = resolve::service(view, reference)?;
+            service::reject_container(origin, "exec")?;
+            let (mut spec, slot) = (
+                job_spec(view, &origin.spec, options)?,
+                slot(view, origin, options)?,
+            );
+            use_data_of(view, &mut spec, origin, &slot);
+            let stack = origin.stack.as_ref().and_then(|id| view.stack(id));
+            service::check(&spec, stack.map(|it| &it.spec.name))?;
+            let id = service::insert_with(tx, spec, stack.map(|it| (&it.id, &it.spec)), &origin.payloads)?;
+            if let (Slot::Replica(number), Some(job)) = (slot, tx.view.service(&id)) {
+                let volume_nodes = origin
+                    .volume_nodes
+                    .get(&number)
+                    .map(|it| (1, it.clone()))
+                    .into_iter()
+                    .collect();
+                tx.put(Service {
+                    volume_nodes,
+                    ..Service::clone(job)
+                });
+            }
+            id
+        }
+        RunSource::Inactive(file) => {
+            let (stack, file) = stack::add_missing_objects(tx, file)?;
+            let origin = file
+                .services
+                .values()
+                .next()
+                .filter(|_| options.replica.is_none());
+            let origin =
+                origin.ok_or_else(|| invalid("a service that is not deployed has no replicas".to_owned()))?;
+            let spec = job_spec(view, origin, options)?;
+            service::check(&spec, Some(&file.name))?;
+            service::check_shared(view, &spec)?;
+            service::insert(tx, spec, Some((&stack, &file)))?
+        }
+    };
+    Ok(Response::Service {
+        id,
+        warnings: Vec::new(),
+    })
+}
+
+/// Returns whether this is a run that has not ended. A deploy leaves it alone.
+pub(super) fn is_active(view: &StoreView, job: &Service) -> bool {
+    job.spec.labels.contains_key(RUN_OF)
+        && !view
+            .tasks_of_service(&job.id)
+            .any(|it| it.status.state.is_terminal())
+}
+
+fn invalid(message: String) -> Rejection {
+    Rejection::new(RejectionCode::Invalid, message)
+}
+
+fn slot(view: &StoreView, origin: &Service, options: &RunOptions) -> PlanResult<Slot> {
+    let first = view
+        .tasks_of_service(&origin.id)
+        .map(|it| (it.desired, &it.slot))
+        .min();
+    let slot = match &options.replica {
+        None => {
+            return Ok(first
+                .filter(|_| !origin.volume_nodes.contains_key(&1))
+                .map_or(Slot::Replica(1), |it| it.1.clone()));
+        }
+        Some(node) if origin.spec.mode.is_global() => Slot::Node(resolve::node(view, node)?.id.clone()),
+        Some(text) => Slot::Replica(text.parse().unwrap_or_default()),
+    };
+    let has_data = matches!(&slot, Slot::Replica(number) if origin.volume_nodes.contains_key(number));
+    if has_data || view.tasks_of_slot(&origin.id, &slot).next().is_some() {
+        return Ok(slot);
+    }
+    Err(
+        invalid(format!("service {} has no such replica", origin.spec.name))
+            .with_hint("see `shoal service ps`"),
+    )
+}
+
+/// Expands the templates in the names of the data, which would otherwise yield new, empty volumes.
+fn use_data_of(view: &StoreView, spec: &mut ServiceSpec, origin: &Service, slot: &Slot) {
+    let node = match slot {
+        Slot::Node(node) => {
+            spec.task.placement.constraints.push(format!("node.id=={node}"));
+            Some(node)
+        }
+        Slot::Replica(number) => origin.volume_nodes.get(number).map(|it| &it.node),
+    };
+    for mount in &mut spec.task.container.mounts {
+        if let MountSource::Volume { name: Some(name), .. } | MountSource::Bind { path: name, .. } =
+            &mut mount.source
+            && let Some(expanded) = templates::volume_name(view, (&origin.id, slot), node, name)
+        {
+            *name = expanded;
+        }
+    }
+}
+
+/// Leaves out everything through which the run could receive the service's traffic.
+fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> PlanResult<ServiceSpec> {
+    let stem: String = origin.name.chars().take(MAX_STEM).collect();
+    let name = (1..=MAX_RUNS)
+        .map(|number| format!("{stem}-run-{number}"))
+        .find(|it| view.service_by_name(it).is_none());
+    let name = name.ok_or_else(|| {
+        invalid(format!("service {} has {MAX_RUNS} runs", origin.name))
+            .with_hint("remove some with `shoal service rm`")
+    })?;
+    let mut task = origin.task.clone();
+    (task.restart.condition, task.reservations) = (RestartCondition::None, Default::default());
+    for network in &mut task.networks {
+        (network.aliases, network.addresses) = (Vec::new(), Addresses::default());
+    }
+    let (container, options) = (&mut task.container, options.clone());
+    (
+        container.hostname,
+        container.mac_address,
+        container.probe,
+        container.post_start,
+        container.pre_stop,
+    ) = Default::default();
+    container.health = Some(HealthCheck {
+        test: Some(HealthTest::None),
+        ..HealthCheck::default()
+    });
+    // Proxies find their backends by labels.
+    container.labels = options
+        .awaits_client
+        .then(|| (AWAITS_CLIENT.to_owned(), String::new()))
+        .into_iter()
+        .collect();
+    if let Some(program) = options.entrypoint {
+        (container.command, container.args) = (
+            Some(Vec::from_iter(Some(program).filter(|it| !it.is_empty()))),
+            None,
+        );
+    }
+    container.args = Some(options.args)
+        .filter(|it| !it.is_empty())
+        .or(container.args.take());
+    container.env.extend(options.env);
+    container.user = options.user.or(container.user.take());
+    container.workdir = options.workdir.or(container.workdir.take());
+    (container.tty, container.stdin_open) = (options.tty, options.awaits_client);
+    Ok(ServiceSpec {
+        name,
+        labels: [(RUN_OF.to_owned(), origin.name.clone())].into(),
+        mode: Mode::ReplicatedJob {
+            completions: 1,
+            concurrent: 1,
+        },
+        task,
+        ..ServiceSpec::default()
+    })
+}
