@@ -76,7 +76,7 @@ pub(crate) const SERVICE: Keys = &[
     ("credential_spec", Unsupported(WINDOWS)),
     ("depends_on", Supported),
     ("deploy", Supported),
-    ("develop", NoEffect("only `docker compose watch` reads it")),
+    ("develop", Supported),
     ("device_cgroup_rules", Supported),
     ("devices", Supported),
     ("dns", Supported),

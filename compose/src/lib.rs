@@ -39,5 +39,8 @@ pub use load::{
 pub use parse::{MAX_ALIASED_BYTES, MAX_DEPTH, MAX_FILE_BYTES, MAX_NODES};
 pub use payloads::SecretSource;
 pub use report::{Diagnostic, Severity};
-pub use service::{Build, BuildSecret};
+pub use service::{
+    Build, BuildSecret,
+    watch::{WatchAction, WatchRule},
+};
 pub use targets::Target;

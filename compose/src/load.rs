@@ -94,6 +94,8 @@ pub struct Options {
     pub traefik_labels: bool,
     /// Leaves variables unexpanded. Only the merged YAML is produced then.
     pub skip_interpolation: bool,
+    /// Reads `develop.watch`.
+    pub watch: bool,
 }
 
 /// Error from reading a referenced file.
@@ -143,6 +145,9 @@ pub struct Loaded {
     pub remove_orphans: bool,
     /// The services that are left out because none of their profiles is active.
     pub inactive_services: BTreeSet<String>,
+    /// The profiles of each service that has any.
+    pub profiles: BTreeMap<String, Vec<String>>,
+    pub watch: Vec<crate::WatchRule>,
     /// Warnings that apply only if the cluster has more than one node.
     pub multi_node_warnings: Vec<String>,
     pub diagnostics: Vec<Diagnostic>,
@@ -401,13 +406,16 @@ fn read_stack(
         services: read_services(reader, &services, &mut scope)?,
         ..StackSpec::default()
     };
+    let watched = services
+        .iter()
+        .filter(|it| options.watch && stack.services.contains_key(it.0));
+    loaded.watch = watched
+        .flat_map(|it| service::watch::rules(reader, it, &scope))
+        .collect();
     stack.backups = backups::of_stack(reader, fields.get(keys::EXTENSION), &volumes, scope.backup_hooks);
     loaded.project_binds = project_binds.take();
     loaded.writable_binds = writable_binds.take();
-    let names = services.iter().map(|(name, _)| (*name).to_owned());
-    loaded.inactive_services = names.filter(|name| !stack.services.contains_key(name)).collect();
-    loaded.with_update_config = service::with_any(&services, &["deploy.update_config"]);
-    loaded.with_restart = service::with_any(&services, &["restart", "deploy.restart_policy"]);
+    classify_services(&services, &stack, loaded);
     loaded.own_volumes = volumes
         .values()
         .filter(|it| !it.is_external)
@@ -435,6 +443,26 @@ fn read_stack(
         );
     }
     Some(stack)
+}
+
+fn classify_services(services: &[(&str, Field<'_>)], stack: &StackSpec, loaded: &mut Loaded) {
+    let names = services.iter().map(|(name, _)| (*name).to_owned());
+    loaded.inactive_services = names.filter(|name| !stack.services.contains_key(name)).collect();
+    loaded.with_update_config = service::with_any(services, &["deploy.update_config"]);
+    loaded.with_restart = service::with_any(services, &["restart", "deploy.restart_policy"]);
+    // Invalid profiles have been reported already.
+    let mut reader = Reader {
+        report: &mut Report::default(),
+    };
+    loaded.profiles = services
+        .iter()
+        .filter_map(|(name, field)| {
+            Some((
+                (*name).to_owned(),
+                reader.texts(&Field::new(field.node.get("profiles")?, "")),
+            ))
+        })
+        .collect();
 }
 
 /// Reads the active services. Returns `None` once they exceed `MAX_SERVICES_BYTES`.

@@ -124,6 +124,13 @@ pub(crate) fn rebase_service(service: &mut Node, dir: &str) {
         Value::Mapping(_) => update_key(build, "context", |context| rebase_context(context, dir)),
         Value::Scalar(_) | Value::Sequence(_) => rebase_context(build, dir),
     });
+    update_key(service, "develop", |develop| {
+        update_key(develop, "watch", |rules| {
+            for_each_item(rules, |rule| {
+                update_key(rule, "path", |path| rebase_text(path, dir))
+            });
+        });
+    });
     update_key(service, "extends", |extends| {
         update_key(extends, "file", |file| rebase_text(file, dir));
     });

@@ -23,6 +23,7 @@ mod platform;
 mod ports;
 mod program;
 pub(crate) mod pull_policy;
+pub(crate) mod watch;
 
 use crate::{
     keys,

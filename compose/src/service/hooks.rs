@@ -36,7 +36,7 @@ pub(super) fn list(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>
         .collect()
 }
 
-fn hook(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Hook> {
+pub(super) fn hook(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Hook> {
     let mut hook = Hook::default();
     let mut has_command = false;
     for (key, inner) in reader.entries(field, keys::HOOK) {
