@@ -28,16 +28,16 @@ const LIST_SEPARATOR: &str = if cfg!(windows) { ";" } else { ":" };
 pub(crate) struct ComposeArgs {
     /// Path to a Compose file, or - for standard input; later files override earlier ones
     #[arg(short = 'c', long = "compose-file", value_name = "FILE")]
-    files: Vec<String>,
+    pub(crate) files: Vec<String>,
     /// File of variables for interpolation (default: .env next to the Compose file)
     #[arg(long = "env-file", value_name = "FILE")]
-    env_files: Option<Vec<String>>,
+    pub(crate) env_files: Option<Vec<String>>,
     /// Enable a profile
     #[arg(long = "profile", value_name = "NAME")]
-    profiles: Vec<String>,
+    pub(crate) profiles: Vec<String>,
     /// Base directory for relative paths (default: the Compose file's directory)
     #[arg(long, value_name = "FOLDER")]
-    project_directory: Option<PathBuf>,
+    pub(crate) project_directory: Option<PathBuf>,
     /// Fail on unsupported options, and on anything that a deploy would leave out
     #[arg(long)]
     pub(crate) strict: bool,
@@ -134,6 +134,14 @@ pub(crate) struct ComposeFiles {
 }
 
 impl ComposeFiles {
+    /// Activates a profile of each of these services. Returns whether any of them has one.
+    pub(crate) fn activate(&mut self, services: &[&str]) -> bool {
+        let loaded = shoal_compose::load(&self.options, &mut self.files);
+        let profiles = services.iter().filter_map(|it| loaded.profiles.get(*it)?.first());
+        self.options.profiles.extend(profiles.cloned());
+        services.iter().any(|it| loaded.profiles.contains_key(*it))
+    }
+
     /// Returns whether a service has read `.env`, although other files of variables were chosen.
     pub(crate) fn leaks_default_variables(&self) -> bool {
         let default = Path::new(&self.options.project_dir).join(".env");

@@ -12,7 +12,7 @@ use super::{Client, NodeArg};
 use crate::{failure::usage, output::print};
 use anyhow::Result;
 use context::{ContextSource, StdinInput};
-pub(crate) use job::BuildJob;
+pub(crate) use job::{BuildJob, parse_size, read_ignore};
 pub(crate) use secret::read_file as secret_file;
 use shoal_api::v1;
 use std::path::PathBuf;
@@ -92,7 +92,7 @@ fn job_from_args(args: BuildArgs) -> Result<BuildJob> {
         options.hosts.push(job::parse_host(host).map_err(usage)?);
     }
     if let Some(size) = &args.shm_size {
-        options.shm_bytes = Some(job::parse_size(size).map_err(usage)?);
+        options.shm_bytes = Some(parse_size(size).map_err(usage)?);
     }
     if args.path != "-" {
         return BuildJob::in_directory(PathBuf::from(&args.path), args.file.as_deref(), options);

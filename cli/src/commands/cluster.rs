@@ -18,7 +18,7 @@ mod restore;
 mod resume;
 mod rotate_keys;
 mod routing;
-mod servers;
+pub(super) mod servers;
 mod settings;
 mod setup;
 mod unlock;

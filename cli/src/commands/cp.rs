@@ -5,7 +5,7 @@
 
 mod destination;
 mod download;
-mod upload;
+pub(super) mod upload;
 
 use super::{Client, NodeArg, resolve::ContainerResolver};
 use crate::failure::usage;

@@ -171,7 +171,7 @@ async fn pull(connection: &Connection, image: &str) -> Result<bool> {
 }
 
 /// Prints why the program did not run, and returns Docker's exit code for that case.
-fn not_run(error: Error) -> Error {
+pub(super) fn not_run(error: Error) -> Error {
     if error.is::<Exit>() {
         return error;
     }

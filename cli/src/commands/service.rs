@@ -13,6 +13,7 @@ mod ps;
 mod rebalance;
 mod rm;
 mod rollback;
+mod run;
 mod scale;
 mod update;
 mod why;
@@ -36,6 +37,8 @@ pub(crate) enum ServiceCommand {
     /// Create a service
     #[command(after_help = examples::SERVICE_CREATE)]
     Create(Box<create::CreateArgs>),
+    /// Run a command once, with a service's image, environment, secrets, networks and volumes
+    Run(Box<run::RunArgs>),
     /// List services
     #[command(visible_alias = "list", after_help = examples::SERVICE_LS)]
     Ls(ls::LsArgs),
@@ -77,6 +80,7 @@ pub(crate) enum ServiceCommand {
 pub(crate) async fn run(client: &Client, command: ServiceCommand) -> Result<()> {
     match command {
         ServiceCommand::Create(args) => Box::pin(create::run(client, *args)).await,
+        ServiceCommand::Run(args) => Box::pin(run::run(client, *args)).await,
         ServiceCommand::Ls(args) => ls::run(client, args).await,
         ServiceCommand::Ps(args) => ps::run(client, args).await,
         ServiceCommand::Inspect(args) => inspect::run(client, args).await,

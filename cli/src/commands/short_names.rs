@@ -109,6 +109,7 @@ fn of_service(command: &mut ServiceCommand) -> Vec<&mut String> {
     match command {
         ServiceCommand::Create(_) | ServiceCommand::Ls(_) => Vec::new(),
         ServiceCommand::Scale(it) => it.scales.iter_mut().map(|it| &mut it.reference).collect(),
+        ServiceCommand::Run(it) => it.words.iter_mut().take(1).collect(),
         ServiceCommand::Logs(it) => vec![&mut it.reference],
         ServiceCommand::Ps(it) => it.services.iter_mut().collect(),
         ServiceCommand::Inspect(it) => it.services.iter_mut().collect(),

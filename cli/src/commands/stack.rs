@@ -6,6 +6,8 @@ mod deploy;
 mod destination;
 pub(crate) mod down;
 mod history;
+mod import;
+pub(super) mod inactive;
 mod ls;
 mod pause;
 mod project;
@@ -14,6 +16,7 @@ mod rm;
 mod rollback;
 mod services;
 pub(crate) mod up;
+mod watch;
 
 pub(crate) use ls::list_stacks;
 
@@ -27,6 +30,8 @@ pub(crate) enum StackCommand {
     /// Deploy a new stack or update an existing one from a Compose file
     #[command(visible_alias = "up", after_help = examples::STACK_DEPLOY)]
     Deploy(deploy::DeployArgs),
+    /// Take over a Swarm stack or a Compose project from Docker on the same machines
+    Import(import::ImportArgs),
     /// List stacks
     #[command(visible_alias = "list")]
     Ls(ls::LsArgs),
@@ -56,6 +61,7 @@ pub(crate) enum StackCommand {
 pub(crate) async fn run(client: &Client, command: StackCommand) -> Result<()> {
     match command {
         StackCommand::Deploy(args) => deploy::run(client, args).await,
+        StackCommand::Import(args) => Box::pin(import::run(client, args)).await,
         StackCommand::Ls(args) => ls::run(client, args).await,
         StackCommand::Services(args) => services::run(client, args).await,
         StackCommand::Ps(args) => ps::run(client, args).await,

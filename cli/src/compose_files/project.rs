@@ -14,6 +14,19 @@ pub(crate) struct Project {
 }
 
 impl Project {
+    /// Returns the declared volumes as they would be named in another stack.
+    pub(crate) fn volumes_elsewhere(&mut self) -> std::collections::BTreeSet<String> {
+        let name = Some(if self.stack == "a" { "b" } else { "a" }.to_owned());
+        shoal_compose::load(
+            &shoal_compose::Options {
+                name,
+                ..self.files.options.clone()
+            },
+            &mut self.files.files,
+        )
+        .own_volumes
+    }
+
     /// Finds the project without interpolating it, since only a target's own variables may be complete.
     pub(crate) fn find(args: &ComposeArgs, target: Option<&str>) -> Result<Self> {
         let mut files = args.read(StackName::default(), true)?;

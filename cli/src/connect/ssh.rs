@@ -73,6 +73,15 @@ impl fmt::Display for Destination {
 }
 
 impl Destination {
+    /// Returns a destination whose commands run here, without `ssh`.
+    pub(crate) fn this_machine() -> Self {
+        Self {
+            text: "this machine".to_owned(),
+            login: String::new(),
+            port: None,
+        }
+    }
+
     /// Returns a command with piped streams that runs these words on the server.
     pub(crate) fn command(&self, flags: &[&str], words: &[&str]) -> Command {
         let mut command = Command::new("ssh");
@@ -87,6 +96,10 @@ impl Destination {
             .args(flags)
             .args(self.port.map(|it| format!("-p{it}")))
             .args(["--", &self.login, &shell_words::join(words)]);
+        if self.login.is_empty() {
+            command = Command::new("env");
+            command.args(words);
+        }
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -1,7 +1,7 @@
-//! `shoal up` and `down`, targets, short names and `stack logs`.
+//! `shoal up` and `down`, targets, short names, `stack logs`, `service run` and `--watch`.
 
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, Lan, WAIT_TIMEOUT, cluster, dist, finish, until};
+use shoal_tests::{Background, Host, Lan, WAIT_TIMEOUT, cluster, dist, finish, until};
 use std::{
     fs,
     process::{Command, Stdio},
@@ -171,6 +171,11 @@ fn a_target_has_its_own_files_and_keeps_its_routes() -> Result<()> {
         "! shoal down --to staging -v",
         &["staging_data; give --force"],
     )?;
+    expect(
+        &laptop,
+        "sed -i 's/kept: {external: true}/kept: {name: staging_all}/' compose.yaml; ! shoal down --to staging -v",
+        &["Keeping volume staging_all"],
+    )?;
     expect(&laptop, "! shoal up --to stagin", &["no context"])?;
     expect(
         &laptop,
@@ -185,6 +190,137 @@ fn a_target_has_its_own_files_and_keeps_its_routes() -> Result<()> {
         &["the same stack"],
     )?;
     hosts[0].wait_running("staging_web", 1)?;
+    laptop.finish_bare()?;
+    finish(hosts)
+}
+
+const BUILT: &str = "
+name: shop
+services:
+  web:
+    build: .
+    command: sleep 999
+    init: true
+    volumes: [data:/data]
+    deploy: {update_config: {monitor: 1ms}}
+    develop:
+      watch:
+        - {action: sync, path: src, target: /src, ignore: ['*.tmp']}
+        - {action: rebuild, path: Dockerfile}
+  tool: {image: 'busybox:1', profiles: [tools], secrets: [key], volumes: [data:/data]}
+volumes: {data: {}}
+secrets: {key: {file: src/page}}
+";
+
+fn write_built_project(host: &Host) -> Result<()> {
+    host.write_file("/srv/My Shop/compose.yaml", BUILT)?;
+    host.write_file("/srv/My Shop/src/page", "first")?;
+    host.write_file(
+        "/srv/My Shop/Dockerfile",
+        "FROM busybox:1\nRUN --mount=type=cache,target=/c echo -n x >>/c/runs; cp /c/runs /\nCOPY src /src\n",
+    )
+}
+
+#[test]
+fn watching_reaches_new_tasks_and_leaves_no_copied_files() -> Result<()> {
+    let host = Host::with_busybox("laptop")?;
+    write_built_project(&host)?;
+    let watcher = Background(command(&host, "exec shoal up --watch").spawn()?);
+    for (edit, files) in [
+        ("true", "<first>"),
+        ("echo no >src/a.tmp; printf other >src/page", "<other>"),
+        ("mkdir 'src/a b'; printf new >'src/a b/c'; rm src/page", "<new>"),
+        ("shoal service update --force web", "<new>"),
+        ("echo 'RUN printf ! >/src/z' >>Dockerfile; rm src/a.tmp", "<new!>"),
+        ("printf ? >src/y", "<new?!>"),
+    ] {
+        expect(&host, edit, &[])?;
+        until(files, WAIT_TIMEOUT, || {
+            expect(
+                &host,
+                r#"echo "<$(shoal exec web sh -c 'cat /src/*/* /src/*' 2>/dev/null)>""#,
+                &[files],
+            )
+        })?;
+    }
+    drop(watcher);
+    expect(
+        &host,
+        "rm src/y; shoal up -d; shoal exec web test ! -e /src/y",
+        &[],
+    )?;
+    host.finish()
+}
+
+#[test]
+fn an_operator_builds_and_runs_within_the_stack() -> Result<()> {
+    let lan = Lan::new()?;
+    let (hosts, laptop) = (cluster(&lan, &["one"], &["two"])?, lan.client("laptop")?);
+    write_built_project(&hosts[0])?;
+    write_built_project(&laptop)?;
+    expect(
+        &hosts[0],
+        "shoal build -t shop-web .; shoal user create ann --role operator --stack shop; shoal backup store create default /srv/store; shoal node update --availability pause two",
+        &[],
+    )?;
+    laptop.write_file(
+        "/srv/context",
+        hosts[0].shoal(&["cluster", "client-cert", "--name", "ann"])?,
+    )?;
+    expect(
+        &laptop,
+        "shoal context import prod /srv/context; shoal context use prod; printf second >src/page; shoal up --to prod",
+        &["backup policy"],
+    )?;
+    expect(
+        &hosts[0],
+        "shoal node update --availability active two; shoal run --rm shop-web cat /src/page",
+        &["first"],
+    )?;
+    for (script, part) in [
+        (
+            "shoal up --to prod --no-build; shoal exec web cat /src/page /runs /src/page",
+            "secondxsecond",
+        ),
+        (
+            "echo piped | shoal service run web sh -c 'cat >/data/in; exit 7' || echo code $?",
+            "code 7",
+        ),
+        (
+            "shoal service run --to prod tool cat /run/secrets/key /data/in",
+            "secondpiped",
+        ),
+        (
+            "shoal service run -d web; shoal up --to prod --prune; shoal service rm web-run-1",
+            "shop_web-run-1",
+        ),
+        (
+            "shoal service update -d --args false web; shoal service run web cat /data/in",
+            "piped",
+        ),
+        (
+            "shoal service run --entrypoint missing web || echo code $?",
+            "code 127",
+        ),
+        ("! shoal service run --replica 2 web", "no such replica"),
+        ("echo $(shoal service ls --format '<{{.Name}}>').", "<shop_web>."),
+        ("! shoal volume backup other", "only your stacks"),
+        ("! shoal build -t busybox:1 .", "your stacks"),
+    ] {
+        expect(&laptop, &format!("unset SHOAL_HOST; {script}"), &[part])?;
+    }
+    for (step, part) in [
+        ("RUN --network=host true", "host's network"),
+        ("ADD http://127.0.0.1:1/x /", "ADD with a URL"),
+        ("FROM shoal.invalid/builds/web:bank", "another stack"),
+        (
+            "RUN dd if=/dev/zero of=/dev/null bs=200M count=1",
+            "limited to 32 MiB",
+        ),
+    ] {
+        laptop.write_file("/srv/My Shop/Dockerfile", format!("FROM busybox:1\n{step}"))?;
+        expect(&laptop, "! shoal up --to prod --build-memory 32m", &[part])?;
+    }
     laptop.finish_bare()?;
     finish(hosts)
 }

@@ -6,6 +6,7 @@ mod backup_faults;
 mod churn;
 mod clients;
 mod crash;
+mod import;
 mod plugin_faults;
 mod release;
 mod setup;

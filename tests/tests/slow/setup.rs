@@ -100,12 +100,21 @@ fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
     refuse_bad_servers(&laptop, &hosts[2])?;
 
     let setup = format!(
-        "{SETUP} {THIRD} --dispatcher-heartbeat 3s --backup {} --keys-file /srv/keys",
+        "{SETUP} {THIRD} --port 2400 --dispatcher-heartbeat 3s --backup {} --keys-file /srv/keys",
         S3Server::url("prod")
     );
     laptop.write_file("/srv/keys", keys(&s3, "wrong"))?;
     expect(&laptop, &format!("! {setup}"), "cannot use the store")?;
     laptop.write_file("/srv/keys", keys(&s3, S3Server::SECRET_KEY))?;
+    shell(&hosts[0], "root", "test ! -e /usr/bin/shoald")?;
+    for step in ["Uploading", "Installing", "has created", "has joined"] {
+        // As at a terminal, the signal reaches the whole process group.
+        let script = format!(
+            "set -m; : >log; ({setup}) >log 2>&1 & while ! grep -q '{step}' log && kill -0 $!; do sleep 0.1; done; sleep 0.2; kill -INT -- -$!; wait; cat log"
+        );
+        laptop.write_file("/srv/interrupt", script)?;
+        expect(&laptop, "bash /srv/interrupt", step)?;
+    }
     expect(&laptop, &setup, "is ready")?;
     expect(&laptop, &setup, "is ready")?;
     expect(
@@ -196,6 +205,11 @@ fn refuse_bad_servers(laptop: &Host, third: &Host) -> Result<()> {
         expect(laptop, &setup, part)?;
         shell(third, "root", repair)?;
     }
+    expect(
+        laptop,
+        &format!("echo 198.51.100.13 $(cat .ssh/*.pub) >.ssh/known_hosts; {setup}; rm .ssh/known_hosts"),
+        "Host key verification failed",
+    )?;
     let foreign = "mkdir -p x/usr/bin; head -c 99 /bin/sh >x/usr/bin/shoald; chmod -R +x x; tar czf x.tgz x";
     expect(
         laptop,
@@ -223,6 +237,17 @@ fn upgrade_and_return(laptop: &Host, hosts: &[Host]) -> Result<()> {
             );
         }
     }
+    shell(
+        laptop,
+        "root",
+        "truncate -s -4 /opt/shoal/shoald; printf next >>/opt/shoal/shoal-data",
+    )?;
+    shell(
+        laptop,
+        "you",
+        "echo 'it is $ecret' | shoal cluster upgrade --to prod",
+    )?;
+    ensure!(shell(&hosts[2], "root", "tail -c 4 /usr/libexec/shoal/shoal-data")? == "next");
     ensure!(containers()? == before);
     Ok(())
 }

@@ -126,7 +126,7 @@ pub(super) fn read_bounded(source: impl Read) -> std::io::Result<Vec<u8>> {
 }
 
 /// Reads the Dockerfile's own ignore file, or else the directory's `.dockerignore`.
-fn read_ignore(root: &Path, dockerfile: &str) -> Result<IgnorePatterns> {
+pub(crate) fn read_ignore(root: &Path, dockerfile: &str) -> Result<IgnorePatterns> {
     for path in [
         PathBuf::from(format!("{dockerfile}.dockerignore")),
         root.join(".dockerignore"),
@@ -172,7 +172,7 @@ pub(super) fn parse_host(text: &str) -> Result<v1::ImageBuildHost, String> {
 }
 
 /// Parses a size with a unit, such as `64m` or `1g`.
-pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let shift = match text[digits.len()..].to_ascii_lowercase().as_str() {
         "" | "b" => Some(0),

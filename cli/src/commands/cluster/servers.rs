@@ -1,10 +1,10 @@
-//! Runs the steps of `cluster setup` and `upgrade` on a server, as root.
+//! Runs the steps of `cluster setup`, `cluster upgrade` and `stack import` on a server, as root.
 //!
 //! Scripts are constants. Values reach them as quoted arguments, and secrets on standard input.
 
 mod package;
 
-pub(super) use package::Package;
+pub(crate) use package::Package;
 
 use super::unlock::read_secret;
 use crate::{
@@ -19,15 +19,16 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// Each server has a process, and probes all others.
 const MAX_SERVERS: usize = 64;
 
-const PREAMBLE: &str =
-    "umask 022; export LC_ALL=C SHOAL_HOST=/run/shoal/shoal.sock PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin";
+const PREAMBLE: &str = include_str!("servers/preamble.sh");
 
-pub(super) struct Server {
-    pub(super) destination: Destination,
+pub(crate) struct Server {
+    pub(crate) destination: Destination,
     /// How many seconds its clock differs from this machine's, at least.
-    pub(super) clock_error: u64,
+    pub(crate) clock_error: u64,
     access: Access,
     facts: String,
+    /// Selects another client and daemon than the installed ones.
+    exports: String,
 }
 
 enum Access {
@@ -38,24 +39,36 @@ enum Access {
 
 impl Server {
     /// Logs in to one server after the other, since each may ask a question. Reports all failures.
-    pub(super) async fn open_all(destinations: &[Destination]) -> Result<Vec<Self>> {
+    pub(crate) async fn open_all(destinations: &[Destination]) -> Result<Vec<Self>> {
         ensure!(
             destinations.len() <= MAX_SERVERS,
             "expected at most {MAX_SERVERS} servers"
         );
         let mut results = Vec::new();
         for destination in destinations {
-            results.push(Self::open(destination.clone()).await);
+            results.push(Self::open(destination.clone(), String::new()).await);
         }
         all_of(results)
     }
 
-    async fn open(destination: Destination) -> Result<Self> {
+    /// Returns this machine, whose daemon listens on `socket`.
+    pub(crate) async fn local(socket: &std::path::Path) -> Result<Self> {
+        let quote = |path: &std::path::Path| shell_words::quote(&path.to_string_lossy()).into_owned();
+        let folder = std::env::current_exe()?.with_file_name("");
+        Self::open(
+            Destination::this_machine(),
+            format!("SHOAL_HOST={} PATH={}:$PATH\n", quote(socket), quote(&folder)),
+        )
+        .await
+    }
+
+    async fn open(destination: Destination, exports: String) -> Result<Self> {
         let mut server = Self {
             destination,
             clock_error: 0,
             access: Access::Root,
             facts: String::new(),
+            exports,
         };
         let probe = "if [ $(id -u) = 0 ]; then echo root; elif sudo -kn sh -c : 2>/dev/null; then echo sudo; else command -v sudo || true; fi";
         let place = server.destination.to_string();
@@ -89,19 +102,19 @@ impl Server {
     }
 
     /// Returns the values of a key in `facts.sh`.
-    pub(super) fn facts(&self, key: &'static str) -> impl Iterator<Item = &str> {
+    pub(crate) fn facts(&self, key: &'static str) -> impl Iterator<Item = &str> {
         self.facts
             .lines()
             .filter_map(move |it| it.strip_prefix(key)?.strip_prefix(' '))
     }
 
     /// Returns the first of these values, or an empty one.
-    pub(super) fn fact(&self, key: &'static str) -> &str {
+    pub(crate) fn fact(&self, key: &'static str) -> &str {
         self.facts(key).next().unwrap_or_default()
     }
 
     /// Lets the user who logs in use the daemon's socket.
-    pub(super) async fn grant_socket(&self) -> Result<()> {
+    pub(crate) async fn grant_socket(&self) -> Result<()> {
         if !matches!(self.access, Access::Root) {
             self.run(r#"usermod -aG shoal "$SUDO_USER""#, &[]).await?;
             // A shared connection keeps the old groups. This fails if there is none.
@@ -111,25 +124,28 @@ impl Server {
     }
 
     /// Runs `install.sh`.
-    pub(super) async fn install(&self, args: &[&str]) -> Result<()> {
+    pub(crate) async fn install(&self, args: &[&str]) -> Result<()> {
         self.run(include_str!("servers/install.sh"), args).await.map(drop)
     }
 
     /// Returns the addresses at which no firewall hides the managers' port from this server.
-    pub(super) async fn reachable(&self, addresses: &[&str]) -> Result<Vec<String>> {
+    pub(crate) async fn reachable(&self, port: u16, addresses: &[&str]) -> Result<Vec<String>> {
         Ok(self
-            .run(include_str!("servers/reach.sh"), addresses)
+            .run(
+                include_str!("servers/reach.sh"),
+                &[&[port.to_string().as_str()], addresses].concat(),
+            )
             .await?
             .lines()
             .map(str::to_owned)
             .collect())
     }
 
-    pub(super) async fn run(&self, script: &'static str, args: &[&str]) -> Result<String> {
+    pub(crate) async fn run(&self, script: &'static str, args: &[&str]) -> Result<String> {
         self.feed(script, args, tokio::io::empty()).await
     }
 
-    pub(super) async fn feed(
+    pub(crate) async fn feed(
         &self,
         script: &'static str,
         args: &[&str],
@@ -156,7 +172,7 @@ impl Server {
             // With -k, sudo always takes the password, which the script would otherwise read as data.
             Access::Password(line) => (&["sudo", "-kS", "-p", ""], line),
         };
-        let script = format!("{PREAMBLE}; echo {GREETING}{script}");
+        let script = format!("{PREAMBLE}{}echo {GREETING}{script}", self.exports);
         let words = [sudo, &["sh", "-ec", &script, "sh"], args].concat();
         let mut child = self
             .destination
@@ -165,9 +181,15 @@ impl Server {
             .context("cannot run ssh")?;
         let mut stdin = child.stdin.take().context("ssh has no input")?;
         // A script that stops reading fails with a better message, and one that needs all input verifies it.
-        let send =
-            async move { drop(tokio::io::copy(&mut password.as_bytes().chain(input), &mut stdin).await) };
-        Ok(tokio::join!(child.wait_with_output(), send).0?)
+        let send = async move {
+            drop(tokio::io::copy(&mut password.as_bytes().chain(input), &mut stdin).await);
+            drop(stdin);
+            std::future::pending().await
+        };
+        Ok(tokio::select! {
+            output = child.wait_with_output() => output,
+            never = send => never,
+        }?)
     }
 }
 
@@ -182,7 +204,7 @@ fn text_of(output: &Output) -> Option<String> {
 }
 
 /// Returns all values, or reports all errors.
-pub(super) fn all_of<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<Vec<T>> {
+pub(crate) fn all_of<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<Vec<T>> {
     let mut failures = Failures::default();
     let values = results.into_iter().filter_map(|it| failures.record(it)).collect();
     failures.finish().map(|()| values)

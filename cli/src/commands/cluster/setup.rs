@@ -28,6 +28,7 @@ use std::{path::PathBuf, time::Duration};
 
 /// The smallest number of managers that survives the loss of one.
 const MANAGERS: usize = 3;
+const DEFAULT_PORT: u16 = 2377;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SetupArgs {
@@ -45,6 +46,9 @@ pub(crate) struct SetupArgs {
     /// Subnet in which the servers reach each other (default: found by probing)
     #[arg(long, value_name = "CIDR")]
     subnet: Option<ipnet::IpNet>,
+    /// TCP port of the control plane; choose another beside Docker Swarm
+    #[arg(long, default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
     /// Order certificates from this ACME server and accept its terms: letsencrypt, letsencrypt-staging or a URL
     #[arg(long, value_name = "SERVER")]
     acme: Option<String>,
@@ -80,6 +84,34 @@ struct Newcomer<'a> {
     server: &'a Server,
     address: String,
     role: RoleArg,
+    port: u16,
+}
+
+impl Newcomer<'_> {
+    /// Returns an empty address for the daemon's own setting.
+    fn listen_address(&self) -> String {
+        match self.port {
+            DEFAULT_PORT => String::new(),
+            port if self.address.contains(':') => format!("[::]:{port}"),
+            port => format!("0.0.0.0:{port}"),
+        }
+    }
+
+    fn describe(&self) -> String {
+        let step = if self.server.fact("version").is_empty() {
+            "install Shoal"
+        } else {
+            "keep the installed Shoal"
+        };
+        let at = if self.address.is_empty() { "" } else { " at " };
+        format!(
+            "{}: {step}, and add the {} {}{at}{}\n",
+            self.server.destination,
+            self.role.name(),
+            one_line(self.server.fact("name")),
+            self.address
+        )
+    }
 }
 
 pub(crate) async fn run(args: SetupArgs) -> Result<()> {
@@ -104,7 +136,9 @@ pub(crate) async fn run(args: SetupArgs) -> Result<()> {
         return Ok(());
     }
     if let Some(package) = package {
-        note_line(&format!("Installing Shoal {}", package.stage(&bare).await?));
+        let version = package.stage(&bare).await?;
+        all_of(join_all(bare.iter().map(|it| backups::probe(it, location.as_ref()))).await)?;
+        note_line(&format!("Installing Shoal {version}"));
         all_of(join_all(bare.iter().map(|it| it.install(&["staged"]))).await)?;
     }
     all_of(join_all(servers.iter().map(Server::grant_socket)).await)?;
@@ -169,10 +203,11 @@ async fn plan<'a>(args: &SetupArgs, servers: &'a [Server], existing: &Existing) 
             .map(Summary::hostname)
             .chain(new.iter().map(|it| it.fact("name"))),
     );
+    let port = args.port.to_string();
     let ports: &[&str] = if args.acme.is_some() || args.dashboard_host.is_some() {
-        &["2377", "80", "443"]
+        &[&port, "80", "443"]
     } else {
-        &["2377"]
+        &[&port]
     };
     all_of(
         servers
@@ -182,7 +217,7 @@ async fn plan<'a>(args: &SetupArgs, servers: &'a [Server], existing: &Existing) 
     let addresses = match servers {
         // Nothing can probe it, so it uses the address with which it reaches the manager.
         [_] if existing.client.is_some() && args.subnet.is_none() => vec![String::new()],
-        _ => checks::choose_addresses(&new, servers, args.subnet).await?,
+        _ => checks::choose_addresses(&new, servers, args.subnet, args.port).await?,
     };
     let vacant = if names.len() < MANAGERS { 1 } else { MANAGERS }
         .saturating_sub(existing.nodes.iter().filter(|it| is_manager(it)).count());
@@ -202,27 +237,13 @@ async fn plan<'a>(args: &SetupArgs, servers: &'a [Server], existing: &Existing) 
             } else {
                 RoleArg::Worker
             };
-            let step = if server.fact("version").is_empty() {
-                "install Shoal"
-            } else {
-                "keep the installed Shoal"
-            };
-            let place = if address.is_empty() {
-                String::new()
-            } else {
-                format!(" at {address}")
-            };
-            print(&format!(
-                "{}: {step}, and add the {} {}{place}\n",
-                server.destination,
-                role.name(),
-                one_line(server.fact("name"))
-            ))?;
-            Ok(Newcomer {
+            let it = Newcomer {
                 server,
                 address,
                 role,
-            })
+                port: args.port,
+            };
+            print(&it.describe()).map(|()| it)
         });
     newcomers.collect()
 }
@@ -252,6 +273,7 @@ async fn create(name: &str, first: &Newcomer<'_>) -> Result<Client> {
     let request = v1::InitRequest {
         name: name.to_owned(),
         advertise_address: first.address.clone(),
+        listen_address: first.listen_address(),
         availability: v1::Availability::Active.into(),
         ..v1::InitRequest::default()
     };
@@ -297,6 +319,7 @@ async fn join(client: &Client, it: &Newcomer<'_>) -> Result<()> {
         token: fetch_token(&manager, it.role).await?,
         managers: vec![manager_address(&manager).await?],
         advertise_address: it.address.clone(),
+        listen_address: it.listen_address(),
         availability: v1::Availability::Active.into(),
         ..v1::JoinClusterRequest::default()
     };
@@ -356,6 +379,11 @@ async fn finish(client: &Client, args: &SetupArgs, servers: &[Server]) -> Result
     let addresses = Vec::from_iter(addresses.iter().flatten().map(ToString::to_string)).join(", ");
     if !addresses.is_empty() {
         print(&format!("Point your sites' DNS records at {addresses}.\n"))?;
+    }
+    if let Some(host) = &args.dashboard_host {
+        print(&format!(
+            "The dashboard is at https://{host}. For a login link, run `shoal user create --to {name} --role admin NAME` and `shoal user invite --to {name} NAME`.\n"
+        ))?;
     }
     print(&format!(
         "The cluster {name} is ready. Deploy with `shoal up --to {name}`, and see it with `shoal dashboard --to {name}`.\n"

@@ -121,7 +121,12 @@ async fn upgrade(servers: &[Server], package: &Package, no_backup: bool) -> Resu
     }
     // A server that a failed upgrade has not reached must not roll back to a still older release.
     for server in &order {
-        server.run("cd /var/cache/shoal; [ -e installing ] || cmp -s staged/usr/bin/shoald /usr/bin/shoald || rm -rf previous", &[]).await?;
+        server
+            .run(
+                "cd /var/cache/shoal; [ -e installing ] || is_installed staged || rm -rf previous",
+                &[],
+            )
+            .await?;
     }
     for server in order {
         let result = cluster

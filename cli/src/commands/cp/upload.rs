@@ -35,6 +35,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// The data to upload.
 enum Source {
+    /// Single entries, each with its absolute path in the container.
+    Entries(Vec<(PathBuf, PathBuf)>),
     Archive,
     Files {
         path: PathBuf,
@@ -68,6 +70,13 @@ pub(super) async fn run(container: &ContainerTarget, (from, to): (&str, &str), a
         note(&format!("Copied {} to {to}", human_size(bytes)));
     }
     Ok(())
+}
+
+/// Replaces single files and directories, and gives them to the container's user.
+pub(crate) async fn sync(container: &ContainerTarget, entries: Vec<(PathBuf, PathBuf)>) -> Result<()> {
+    send(container, "/".to_owned(), Source::Entries(entries))
+        .await
+        .map(drop)
 }
 
 /// Returns the destination path and what exists there, following a symlink.
@@ -158,8 +167,8 @@ async fn send(container: &ContainerTarget, path: String, source: Source) -> Resu
     let options = v1::ContainerPathWriteOptions {
         container: container.container.clone(),
         path,
-        keep_kinds: true,
-        own: false,
+        keep_kinds: !matches!(source, Source::Entries(_)),
+        own: matches!(source, Source::Entries(_)),
     };
     sender.send(message(Request::Options(options))).await?;
     let may_block = matches!(source, Source::Archive);
@@ -190,6 +199,16 @@ async fn send(container: &ContainerTarget, path: String, source: Source) -> Resu
 impl Source {
     fn write(self, to: &mut impl Write) -> Result<()> {
         match self {
+            Self::Entries(entries) => {
+                let mut archive = Builder::new(to);
+                for (path, target) in entries {
+                    let name = target.strip_prefix("/")?;
+                    fs::symlink_metadata(&path)
+                        .and_then(|it| append_file(&mut archive, (name, &path), &it, Ownership::Root))
+                        .with_context(|| format!("cannot read {}", path.display()))?;
+                }
+                archive.finish()?;
+            }
             Self::Archive => {
                 io::copy(&mut io::stdin().lock(), to).context("cannot read standard input")?;
             }

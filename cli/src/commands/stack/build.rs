@@ -20,7 +20,7 @@ use shoal_api::{
     v1::{self, ErrorCode},
 };
 use shoal_compose::{Build, SecretSource};
-use shoal_core::model::StackSpec;
+use shoal_core::model::{StackSpec, built_image, built_stack};
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
@@ -39,11 +39,99 @@ pub(super) enum BuildPolicy {
     Never,
 }
 
+/// The memory limit of a build's steps.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct BuildMemory {
+    pub(super) bytes: Option<u64>,
+    /// Whether the default is half of the node's memory.
+    pub(super) is_limited: bool,
+}
+
+impl BuildMemory {
+    fn options(self) -> v1::ImageBuildOptions {
+        let limits = self.bytes.map(|memory_bytes| v1::ImageBuildLimits {
+            memory_bytes,
+            ..Default::default()
+        });
+        v1::ImageBuildOptions {
+            limits,
+            limit_memory: self.is_limited,
+            ..Default::default()
+        }
+    }
+}
+
+/// Builds an operator's images under names that belong to the stack, and makes its services use them.
+pub(super) async fn build_confined(
+    connection: &Connection,
+    builds: BTreeMap<String, Build>,
+    stack: &mut StackSpec,
+    memory: BuildMemory,
+) -> Result<()> {
+    let mut options = v1::ImageBuildOptions {
+        stack: stack.name.clone(),
+        ..memory.options()
+    };
+    for (service, mut build) in builds {
+        anyhow::ensure!(
+            build.tags.is_empty(),
+            "service {service} has `build.tags`, which only administrators may set"
+        );
+        let own = built_image(&stack.name, &service);
+        let name = std::mem::replace(&mut build.image, own.clone());
+        note_line(&format!("Building {own} for service {service}"));
+        let built = build_job(build, options.clone())?
+            .execute(connection, false)
+            .await;
+        let digest = built
+            .with_context(|| format!("the image of service {service} was not built"))?
+            .digest;
+        replace_image(stack, &name, &format!("{own}@{digest}"));
+        // A later Dockerfile may start from this image.
+        options.named_contexts.push(v1::ImageBuildContext {
+            name,
+            source: Some(v1::image_build_context::Source::Image(own)),
+        });
+    }
+    Ok(())
+}
+
+/// Keeps the running images that an operator has built. The file's names lead to older ones, if any.
+pub(super) async fn keep_confined_builds(
+    connection: &Connection,
+    stack: &mut StackSpec,
+    unbuilt: BTreeMap<String, String>,
+) -> Result<()> {
+    if unbuilt.is_empty() {
+        return Ok(());
+    }
+    for running in super::destination::services_of(connection, &stack.name)
+        .await?
+        .iter()
+        .map(|it| &it.service.spec)
+    {
+        let name = running
+            .name
+            .strip_prefix(&format!("{}_", stack.name))
+            .and_then(|it| unbuilt.get(it));
+        if let Some(name) = name.filter(|_| built_stack(&running.task.container.image).is_some()) {
+            replace_image(stack, name, &running.task.container.image);
+        }
+    }
+    Ok(())
+}
+
+fn replace_image(stack: &mut StackSpec, old: &str, new: &str) {
+    let images = stack.services.values_mut().map(|it| &mut it.task.container.image);
+    images.filter(|it| *it == old).for_each(|it| new.clone_into(it));
+}
+
 /// Builds the images of a stack. Returns their names.
 pub(super) async fn build_images(
     connection: &Connection,
     builds: BTreeMap<String, Build>,
     (policy, never_pulled): (BuildPolicy, &BTreeSet<String>),
+    memory: BuildMemory,
     omissions: &mut Omissions,
 ) -> Result<BTreeSet<String>> {
     let mut images = BTreeSet::new();
@@ -51,9 +139,7 @@ pub(super) async fn build_images(
         return Ok(images);
     }
     if connection.is_confined().await {
-        return skip_builds(connection, &builds, policy, omissions)
-            .await
-            .map(|()| images);
+        return skip_builds(connection, &builds, omissions).await.map(|()| images);
     }
     // Check that the daemon is a manager before building anything: a worker would reject the stack.
     let cluster = connection.control().get_cluster(v1::GetClusterRequest {}).await;
@@ -68,7 +154,9 @@ pub(super) async fn build_images(
         }
         let reference = build.image.clone();
         note_line(&format!("Building {reference} for service {service}"));
-        let built = build_job(build)?.execute(connection, false).await;
+        let built = build_job(build, memory.options())?
+            .execute(connection, false)
+            .await;
         built.with_context(|| format!("the image of service {service} was not built"))?;
         images.insert(reference);
     }
@@ -79,14 +167,9 @@ pub(super) async fn build_images(
 async fn skip_builds(
     connection: &Connection,
     builds: &BTreeMap<String, Build>,
-    policy: BuildPolicy,
     omissions: &mut Omissions,
 ) -> Result<()> {
-    anyhow::ensure!(
-        policy != BuildPolicy::All,
-        "only administrators may build images on the nodes: push the image to a registry instead"
-    );
-    note_line("Ignoring `build`: only administrators may build images on the nodes");
+    note_line("Ignoring `build`: an operator's images are built only with --build, or by `shoal up`");
     for (service, build) in builds {
         let has_sources = Path::new(&build.context).is_dir();
         let request = v1::ResolveImageRequest {
@@ -100,7 +183,7 @@ async fn skip_builds(
         }
         omissions.push(format!(
             "service {service} runs the existing image {}, without changes to its sources; push an image to a registry and \
-             name it as `image`, or pass --no-build",
+             name it as `image`, or pass --build or --no-build",
             build.image
         ));
     }
@@ -129,7 +212,21 @@ pub(super) async fn pin_to_node(
         if !images.contains(image) {
             continue;
         }
-        let Some(v1::Image { digest, .. }) = local_image(connection, image).await? else {
+        let digest = match connection.is_confined().await {
+            true => Some(
+                connection
+                    .local()
+                    .image_resolve(v1::ImageResolveRequest {
+                        reference: image.clone(),
+                    })
+                    .await
+                    .map_err(rpc_error)?
+                    .into_inner()
+                    .digest,
+            ),
+            false => local_image(connection, image).await?.map(|it| it.digest),
+        };
+        let Some(digest) = digest.filter(|it| !it.is_empty()) else {
             return Err(hinted(
                 format!("service {name} has pull_policy: never, and the node has no image {image}"),
                 "Add it with `shoal image pull`, `shoal image load` or `shoal build`. Nothing was \
@@ -200,7 +297,7 @@ async fn is_pulled(connection: &Connection, image: &str) -> Result<bool> {
         .pulled)
 }
 
-fn build_job(build: Build) -> Result<BuildJob> {
+fn build_job(build: Build, defaults: v1::ImageBuildOptions) -> Result<BuildJob> {
     let mut options = v1::ImageBuildOptions {
         references: [build.image].into_iter().chain(build.tags).collect(),
         arguments: build.arguments,
@@ -210,7 +307,7 @@ fn build_job(build: Build) -> Result<BuildJob> {
         no_cache: build.no_cache,
         pull: build.pull,
         shm_bytes: build.shm_bytes,
-        ..v1::ImageBuildOptions::default()
+        ..defaults
     };
     let hosts = build.extra_hosts.into_iter();
     options.hosts = hosts

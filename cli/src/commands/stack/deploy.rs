@@ -5,7 +5,10 @@
 
 use super::{
     Client,
-    build::{BuildPolicy, build_images, is_shadowed, pin_to_node},
+    build::{
+        BuildMemory, BuildPolicy, build_confined, build_images, is_shadowed, keep_confined_builds,
+        pin_to_node,
+    },
     project::{self, Policy, Seeds},
 };
 use crate::{
@@ -62,6 +65,31 @@ pub(crate) struct DeployArgs {
     /// Stack name (default: the Compose file's `name`)
     #[arg(add = names(Names::Stacks))]
     pub(super) stack: Option<String>,
+    #[arg(skip)]
+    pub(super) memory: BuildMemory,
+}
+
+impl DeployArgs {
+    /// Returns the arguments of a deploy without flags.
+    pub(super) fn new(compose: ComposeArgs) -> Self {
+        Self {
+            compose,
+            prune: false,
+            build: false,
+            no_build: false,
+            plan: false,
+            resolve_image: "always".to_owned(),
+            with_registry_auth: false,
+            host_paths: false,
+            ship_files: false,
+            wait: WaitArgs {
+                detach: false,
+                quiet: false,
+            },
+            stack: None,
+            memory: BuildMemory::default(),
+        }
+    }
 }
 
 /// Marks the services that were deployed with `--traefik-labels`.
@@ -202,7 +230,7 @@ async fn removes_orphans(connection: &Connection, loaded: &Loaded, stack: &str) 
 
 /// Builds the images, uploads the project's files and completes the spec. Warns of everything that the deploy leaves out.
 /// Returns the report of the binds, and the seeds of the running stack.
-async fn prepare(
+pub(super) async fn prepare(
     connection: &Connection,
     args: &DeployArgs,
     loaded: &mut Loaded,
@@ -216,14 +244,30 @@ async fn prepare(
         _ => BuildPolicy::Auto,
     };
     // Build even with `--plan`: whether a service changes depends on its image.
-    let builds = std::mem::take(&mut loaded.builds);
+    let mut builds = std::mem::take(&mut loaded.builds);
+    if args.build && connection.is_confined().await {
+        build_confined(connection, std::mem::take(&mut builds), spec, args.memory).await?;
+    }
+    let unnamed = builds.iter().filter(|it| it.1.always);
+    let mut unbuilt =
+        std::collections::BTreeMap::from_iter(unnamed.map(|(name, it)| (name.clone(), it.image.clone())));
     let mut pinned = loaded.never_pulled.clone();
-    for image in build_images(connection, builds, (policy, &loaded.never_pulled), &mut omissions).await? {
+    for image in build_images(
+        connection,
+        builds,
+        (policy, &loaded.never_pulled),
+        args.memory,
+        &mut omissions,
+    )
+    .await?
+    {
+        unbuilt.retain(|_, it| *it != image);
         // Otherwise the service would keep or get an older image of the same name.
         if args.resolve_image != "always" || is_shadowed(connection, &image).await? {
             pinned.insert(image);
         }
     }
+    keep_confined_builds(connection, spec, unbuilt).await?;
     pin_to_node(connection, spec, &pinned).await?;
     let binds = project::BindOptions {
         dir: &loaded.project_dir,
@@ -305,7 +349,7 @@ pub(super) async fn report(
 }
 
 /// Formats one line per network, service and changed setting, each followed by its differences.
-fn describe(response: &v1::DeployStackResponse, plan: bool) -> String {
+pub(super) fn describe(response: &v1::DeployStackResponse, plan: bool) -> String {
     let mut text = String::new();
     for change in &response.networks {
         let subject = format!("network {}", change.network);

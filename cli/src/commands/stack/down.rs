@@ -41,7 +41,8 @@ pub(crate) async fn run(client: &Client, args: DownArgs) -> Result<()> {
     } else {
         BTreeSet::new()
     };
-    for name in volumes.extract_if(.., |it| !is_dev && !it.contains(&project.stack)) {
+    let shared = project.volumes_elsewhere();
+    for name in volumes.extract_if(.., |it| !is_dev && shared.contains(it)) {
         note_line(&format!(
             "Keeping volume {name}, which other targets may share; `shoal volume rm` removes it"
         ));

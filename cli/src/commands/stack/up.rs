@@ -2,14 +2,16 @@
 
 use super::{
     Client,
+    build::BuildMemory,
     deploy::{self, DeployArgs},
     destination::{Destination, FOLDER_LABEL, services_of},
+    watch::Watcher,
 };
 use crate::{
     commands::{
-        backup::{DEFAULT_STORE, default_policy, store::stores},
+        backup::{DEFAULT_STORE, default_policy},
         now,
-        service::{WaitArgs, get_service, list_services},
+        service::{get_service, list_services},
     },
     compose_files::{ComposeArgs, Project},
     connect::Connection,
@@ -20,9 +22,9 @@ use crate::{
     terminal::confirm_or_require_force,
     units::rfc3339,
 };
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use shoal_api::v1;
-use shoal_compose::Loaded;
+use shoal_compose::{Loaded, WatchAction};
 use shoal_core::model::{HttpRoute, Protocol, RestartCondition, RoutingSettings, StackSpec};
 use std::{collections::BTreeSet, net::SocketAddr};
 
@@ -33,6 +35,12 @@ pub(crate) struct UpArgs {
     /// Do not follow the logs of the local cluster
     #[arg(short, long)]
     detach: bool,
+    /// Copy changed files into the local containers, or rebuild them, as `develop.watch` specifies
+    #[arg(short, long, conflicts_with_all = ["detach", "plan", "no_build"])]
+    watch: bool,
+    /// Memory limit of a build step (default on servers: half of the node's memory)
+    #[arg(long, value_name = "SIZE", value_parser = crate::commands::build::parse_size)]
+    build_memory: Option<u64>,
     /// Build the images and show the changes, without applying them
     #[arg(long)]
     plan: bool,
@@ -50,29 +58,66 @@ pub(crate) struct UpArgs {
     force: bool,
 }
 
+/// Makes the next `up` replace the containers into which `--watch` has copied files.
+const WATCH_LABEL: &str = "shoal.watched-since";
+
 pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
-    let Destination {
-        mut project,
-        client,
-        is_dev,
-    } = Destination::find(client, &args.compose, args.force).await?;
+    let mut destination = Destination::find(client, &args.compose, args.force).await?;
+    ensure!(
+        !args.watch || destination.is_dev,
+        "--watch changes running containers, so it works only on the cluster of `shoal dev up`"
+    );
+    let (start, client, stack) = (
+        rfc3339(now()),
+        destination.client.clone(),
+        destination.project.stack.clone(),
+    );
+    destination.project.files.options.watch = args.watch;
+    // It starts first, so that it sees the edits during the build.
+    let watcher = args
+        .watch
+        .then(|| Watcher::new(&destination.project.files.load()?, &stack))
+        .transpose()?;
+    deploy(&mut destination, &args, &start).await?;
+    if args.plan {
+        return Ok(());
+    }
+    print_urls(&client.connect().await?, &stack, destination.is_dev).await?;
+    if args.detach || !destination.is_dev {
+        return Ok(());
+    }
+    note_line("Following the logs. Ctrl-C leaves the stack running, and `shoal down` removes it.");
+    let logs = ["stack", "logs", "--follow", "--since", &start, &stack];
+    let Some(watcher) = watcher else {
+        return client.invoke(&logs).await;
+    };
+    tokio::select! {
+        result = client.invoke(&logs) => result,
+        result = Box::pin(watcher.run(&client, async || deploy(&mut destination, &args, &start).await)) => result,
+    }
+}
+
+async fn deploy(destination: &mut Destination, args: &UpArgs, start: &str) -> Result<()> {
+    let (project, client, is_dev) = (&mut destination.project, &destination.client, destination.is_dev);
     let deploy = DeployArgs {
-        compose: args.compose.clone(),
         prune: args.prune,
         build: !args.no_build,
         no_build: args.no_build,
         plan: args.plan,
-        resolve_image: "always".to_owned(),
         with_registry_auth: args.with_registry_auth,
-        host_paths: false,
-        ship_files: false,
-        wait: WaitArgs {
-            detach: false,
-            quiet: false,
+        memory: BuildMemory {
+            bytes: args.build_memory,
+            is_limited: !is_dev,
         },
-        stack: None,
+        ..DeployArgs::new(args.compose.clone())
     };
-    let (connection, loaded, mut spec) = deploy::load(&client, &deploy, &mut project.files).await?;
+    let (connection, loaded, mut spec) = deploy::load(client, &deploy, &mut project.files).await?;
+    for name in &args.compose.profiles {
+        ensure!(
+            name == "*" || loaded.profiles.values().any(|it| it.contains(name)),
+            "no service has the profile {name:?}"
+        );
+    }
     let mut exited = Vec::new();
     if is_dev {
         exited = services_of(&connection, &project.stack).await?;
@@ -82,12 +127,11 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
                 .keys()
                 .any(|name| format!("{}_{name}", spec.name) == it.service.spec.name)
         });
-        adapt_for_development(&mut spec, &loaded);
+        adapt_for_development(&mut spec, &loaded, start);
     } else {
-        shared_parts(&project, &loaded).report(args.compose.strict, "The stack was not changed.")?;
-        protect(&connection, &mut spec, &args).await?;
+        shared_parts(project, &loaded).report(args.compose.strict, "The stack was not changed.")?;
+        protect(&connection, &mut spec, args).await?;
     }
-    let start = rfc3339(now());
     deploy::apply(connection.clone(), deploy, loaded, spec).await?;
     if args.plan {
         return Ok(());
@@ -99,21 +143,25 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
                 .await?;
         }
     }
-    print_urls(&connection, &project.stack, is_dev).await?;
-    if args.detach || !is_dev {
-        return Ok(());
-    }
-    note_line("Following the logs. Ctrl-C leaves the stack running, and `shoal down` removes it.");
-    client
-        .invoke(&["stack", "logs", "--follow", "--since", &start, &project.stack])
-        .await
+    Ok(())
 }
 
-fn adapt_for_development(spec: &mut StackSpec, loaded: &Loaded) {
+fn adapt_for_development(spec: &mut StackSpec, loaded: &Loaded, start: &str) {
     for (name, service) in &mut spec.services {
         service
             .labels
             .insert(FOLDER_LABEL.to_owned(), loaded.project_dir.clone());
+        if loaded
+            .watch
+            .iter()
+            .any(|it| it.service == *name && it.action == WatchAction::Sync)
+        {
+            service
+                .task
+                .container
+                .labels
+                .insert(WATCH_LABEL.to_owned(), start.to_owned());
+        }
         if !loaded.with_restart.contains(name) && !service.mode.is_job() {
             service.task.restart.condition = RestartCondition::None;
         }
@@ -123,10 +171,12 @@ fn adapt_for_development(spec: &mut StackSpec, loaded: &Loaded) {
 /// Describes what a target shares with others, although it is meant to be separate.
 fn shared_parts(project: &Project, loaded: &Loaded) -> Omissions {
     let leak = "a service reads .env through env_file, although the target has its own variables; override env_file in the target's file";
-    let fixed = loaded
-        .own_volumes
-        .iter()
-        .filter(|it| project.files.options.name.is_some() && !it.contains(&project.stack));
+    let fixed = loaded.own_volumes.iter().filter(|it| {
+        project.files.options.name.is_some()
+            && !format!("_{it}_")
+                .replace('-', "_")
+                .contains(&format!("_{}_", project.stack.replace('-', "_")))
+    });
     let fixed = fixed.map(|it| format!("the volume {it} has a fixed name, so other targets on this cluster share its data; rename it in the target's file"));
     Omissions(
         fixed
@@ -165,7 +215,7 @@ async fn protect(connection: &Connection, spec: &mut StackSpec, args: &UpArgs) -
                 .map(|_| "the stack's backup policy".to_owned()),
         );
         let has_data = spec.services.values().any(crate::spec::has_writable_data);
-        if had_default || (has_data && has_default_store(connection).await?) {
+        if had_default || (has_data && gets_default_policy(connection, old.services.is_empty()).await?) {
             spec.backups.default = Some(default_policy());
         } else if has_data && spec.backups.volumes.is_empty() {
             note_line("The stack's data gets no backups: set x-shoal.backup in the compose file.");
@@ -200,13 +250,18 @@ async fn protect(connection: &Connection, spec: &mut StackSpec, args: &UpArgs) -
     }
 }
 
-async fn has_default_store(connection: &Connection) -> Result<bool> {
-    // An operator cannot list the stores.
-    Ok(!connection.is_confined().await
-        && stores(connection)
-            .await?
-            .iter()
-            .any(|it| it.name == DEFAULT_STORE && !it.read_only))
+/// An operator may not add retention to data that has backups, so only a new stack of an operator gets the policy.
+async fn gets_default_policy(connection: &Connection, is_new: bool) -> Result<bool> {
+    let user = connection
+        .users()
+        .who_am_i(v1::WhoAmIRequest {})
+        .await
+        .map_err(rpc_error)?
+        .into_inner();
+    Ok(
+        user.backup_stores.iter().any(|it| it == DEFAULT_STORE)
+            && (is_new || !connection.is_confined().await),
+    )
 }
 
 async fn print_urls(connection: &Connection, stack: &str, is_local: bool) -> Result<()> {

@@ -74,6 +74,7 @@ pub(super) fn usage(connection: &Connection, with_tasks: bool) -> Feed {
     feed(connection, async move |connection, updates| {
         loop {
             let request = v1::GetUsageRequest {
+                hosts: false,
                 service: String::new(),
                 totals_only: !with_tasks,
             };

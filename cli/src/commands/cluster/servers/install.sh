@@ -2,8 +2,7 @@
 # With $2, the cluster's entry format, the running release is kept as `previous`. Each step can be repeated.
 trap '' HUP PIPE
 cd /var/cache/shoal
-running=/proc/$(cat /run/shoal/shoald.pid 2>/dev/null || echo none)/exe
-if cmp -s "$1/usr/bin/shoald" "$running" && [ ! -e installing ]; then exit 0; fi
+if is_installed "$1" && [ ! -e installing ]; then exit 0; fi
 if [ -n "${2:-}" ] && [ ! -e installing ]; then
     rm -rf previous
     mkdir previous
@@ -12,6 +11,7 @@ if [ -n "${2:-}" ] && [ ! -e installing ]; then
     echo "$2" >previous/format
 fi
 touch installing
+before=$(cat /run/shoal/shoald.pid 2>/dev/null || true)
 rm -f current.deb
 if [ -e "$1/package.deb" ]; then
     dpkg -i "$1/package.deb" >&2
@@ -25,8 +25,8 @@ fi
 sync -f /usr/bin/shoald
 systemctl --quiet enable shoald
 # A package may have restarted it.
-cmp -s /usr/bin/shoald "/proc/$(cat /run/shoal/shoald.pid 2>/dev/null)/exe" || systemctl restart shoald
-cmp -s "$1/usr/bin/shoald" "/proc/$(cat /run/shoal/shoald.pid)/exe" || {
+[ "$before" != "$(cat /run/shoal/shoald.pid 2>/dev/null)" ] && is_installed "$1" || systemctl restart shoald
+is_installed "$1" || {
     echo "The service shoald does not run /usr/bin/shoald. Remove the other installation." >&2
     exit 1
 }

@@ -15,9 +15,23 @@ use crate::{
     output::note_line,
     response::rpc_error,
 };
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use shoal_api::v1;
 use shoal_core::model::{BackupStore, Meta, StoreLocation};
+
+/// Lets a server's staged release try the bucket's keys.
+pub(super) async fn probe(server: &super::Server, location: Option<&StoreLocation>) -> Result<()> {
+    let Some(location @ StoreLocation::S3(_)) = location else {
+        return Ok(());
+    };
+    let script = "/var/cache/shoal/staged/usr/libexec/shoal/shoal-data probe";
+    let result = server
+        .feed(script, &[], serde_json::to_vec(location)?.as_slice())
+        .await;
+    result
+        .map(drop)
+        .context("cannot use the store for backups, so nothing was installed; check --backup and the keys")
+}
 
 pub(super) async fn create_store(client: &Client, context: &str, location: StoreLocation) -> Result<()> {
     let connection = client.connect().await?;

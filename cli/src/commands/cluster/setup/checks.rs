@@ -60,7 +60,11 @@ pub(super) fn check(server: &Server, cluster: &str, names: &[&str], ports: &[&st
     } else if let Some(port) = server.facts("port").find(|it| ports.contains(it)) {
         fail(
             &format!("another program listens on port {port}"),
-            "Stop it: `ss -ltnp` shows its name.",
+            if Some(&port) == ports.first() {
+                "Stop it, or choose another with --port. Docker Swarm uses 2377."
+            } else {
+                "Stop it: `ss -ltnp` shows its name. Or add --acme and --dashboard-host later."
+            },
         )
     } else {
         Ok(())
@@ -72,6 +76,7 @@ pub(super) async fn choose_addresses(
     new: &[&Server],
     all: &[Server],
     subnet: Option<ipnet::IpNet>,
+    port: u16,
 ) -> Result<Vec<String>> {
     let mut lists = Vec::new();
     for server in new {
@@ -93,7 +98,7 @@ pub(super) async fn choose_addresses(
         lists.push(Vec::from_iter(list.iter().map(ToString::to_string)));
     }
     let candidates = Vec::from_iter(lists.iter().flatten().map(String::as_str));
-    let reached = all_of(join_all(all.iter().map(|it| it.reachable(&candidates))).await)?;
+    let reached = all_of(join_all(all.iter().map(|it| it.reachable(port, &candidates))).await)?;
     all_of(new.iter().zip(&lists).map(|(server, list)| {
         let is_open = |address: &&String| {
             all.iter()
@@ -103,11 +108,11 @@ pub(super) async fn choose_addresses(
         list.iter().find(is_open).cloned().ok_or_else(|| {
             hinted(
                 format!(
-                    "{}: the other servers reach port 2377 at none of its addresses ({})",
+                    "{}: the other servers reach port {port} at none of its addresses ({})",
                     server.destination,
                     list.join(", ")
                 ),
-                "Open TCP 2377, and UDP 2378 and 51877, between the servers.",
+                format!("Open TCP {port}, and UDP 2378 and 51877, between the servers."),
             )
         })
     }))
