@@ -27,6 +27,8 @@ const SECTIONS = [
   { id: "services", title: "Services" },
   { id: "jobs", title: "Jobs" },
   { id: "routes", title: "Routes" },
+  { id: "secrets", title: "Secrets" },
+  { id: "configs", title: "Configs" },
   { id: "nodes", title: "Nodes", heading: "Cluster" },
   { id: "volumes", title: "Volumes" },
   { id: "events", title: "Events" },

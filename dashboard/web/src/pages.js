@@ -5,6 +5,7 @@ import { Audit } from "./pages/audit.js";
 import { Events } from "./pages/events.js";
 import { Jobs } from "./pages/jobs.js";
 import { Node, Nodes } from "./pages/nodes.js";
+import { Config, Configs, Secrets } from "./pages/payloads.js";
 import { Routes } from "./pages/routes.js";
 import { Service } from "./pages/service.js";
 import { Services } from "./pages/services.js";
@@ -24,6 +25,8 @@ const PAGES = {
   services: [Services, Service],
   jobs: [Jobs],
   routes: [Routes],
+  secrets: [Secrets],
+  configs: [Configs, Config],
   nodes: [Nodes, Node],
   volumes: [Volumes, Volume],
   events: [Events],

@@ -125,6 +125,54 @@ test("an operator restarts, promotes, rolls back and runs a job", async () => {
   await tab.close();
 });
 
+test("an operator with a token does the daily work", async () => {
+  const [tab, token] = [await open(new URL(loginLink).origin), shoal("token create --user olga").trim()];
+  for (const [text, expected] of Object.entries({ wrong: tab.getByRole("alert"), [token]: card("Nodes", tab) })) {
+    await tab.getByLabel("Token").fill(text);
+    await button("Log in", tab).click();
+    await expected.waitFor();
+  }
+  assert.notEqual(await tab.evaluate(() => localStorage.getItem("shoal.token")), token);
+
+  shoal("image tag busybox:1 busybox:2");
+  await visit("services/shop_report/spec", tab);
+  await act("Change image", "service update --image busybox:2 shop_report", tab, { Image: "busybox:2" });
+  await act("Set variable", "service update --env-add 'A=b c' shop_report", tab, { Name: "A", Value: "b c" });
+  await act("Suspend", "job suspend shop_report", tab);
+  await act("Resume", "job resume shop_report", tab);
+  for (const part of [/busybox:2/, /A=b c/]) assert.match(shoal("service inspect shop_report"), part);
+
+  for (const kind of ["secret", "config"]) {
+    await visit(`${kind}s`, tab);
+    await act("Create", `${kind} create --label com.docker.stack.namespace=shop shop_key -`, tab, {
+      Name: "key",
+      Content: "old",
+    });
+    if (kind === "config") await visit("configs/shop_key", tab);
+    await act("Update", `${kind} update shop_key -`, tab, { Content: `é${MARKUP}` });
+  }
+  await card("Content", tab).getByText(`é${MARKUP}`).waitFor();
+  await act("Remove", "config rm shop_key", tab);
+
+  await visit("services/shop_web/logs", tab);
+  const [download] = await Promise.all([tab.waitForEvent("download"), button("Download", tab).click()]);
+  assert.ok(fs.readFileSync(await download.path(), "utf8").split("\n").length > 20_000);
+  await visit("nodes", tab);
+  await row(" free", tab).nth(2).waitFor();
+
+  shoal("exec shop_db.1 touch /data/kept");
+  await visit("volumes/shop_data", tab);
+  await act("Back up", `volume backup --node ${shoal("service ps shop_db --format {{.Node}}").trim()} shop_data`, tab);
+  await tab.close();
+  shoal("exec shop_db.1 rm /data/kept");
+  await visit("volumes/shop_data");
+  await act(
+    "Restore",
+    `volume restore --replica 1 --backup ${await card("Backups").locator("code").first().innerText()} shop_data`,
+  );
+  assert.equal(shoal("service run shop_db ls /data").trim(), "kept");
+});
+
 test("shows the other pages, also on a phone", async () => {
   await page.setViewportSize({ width: 390, height: 800 });
   for (const [path, text] of Object.entries({
@@ -280,10 +328,12 @@ async function visit(path, tab = page) {
  * Checks an action's command line, and confirms it.
  * @param {string} name
  * @param {string} command
+ * @param {Record<string, string>} values The text for the dialog's fields.
  */
-async function act(name, command, tab = page) {
+async function act(name, command, tab = page, values = {}) {
   await button(name, tab).first().click();
   const dialog = tab.getByRole("dialog");
+  for (const [label, value] of Object.entries(values)) await dialog.getByLabel(label).fill(value);
   assert.equal(await dialog.locator("code").innerText(), `shoal ${command}`);
   await dialog.getByRole("button", { name }).click();
   await tab.waitForFunction(() => !document.querySelector("dialog:not(:has([role=alert]))"));

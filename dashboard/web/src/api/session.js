@@ -35,6 +35,8 @@ const codeInAddress = () => /^#code=(.+)/.exec(location.hash)?.[1];
 
 let code = codeInAddress();
 let token = code ? null : localStorage.getItem(TOKEN_KEY);
+/** Whether `token` was typed, and has yet to be exchanged for a session. */
+let isTyped = false;
 let backoff = MIN_BACKOFF_MS;
 let disconnect = () => {};
 
@@ -68,6 +70,16 @@ export function connect() {
   socket.addEventListener("close", () => reconnect(), options);
 }
 
+/**
+ * Opens a session with a user's token, which the browser does not keep.
+ * @param {string} text
+ */
+export function logIn(text) {
+  [token, isTyped] = [text.trim(), true];
+  setState("connecting");
+  connect();
+}
+
 export async function logOut() {
   // The revocation may close the socket before the response arrives. The token is discarded in any case.
   await call("Users/Logout", {}).catch(() => {});
@@ -81,6 +93,13 @@ async function start(socket, issued, closed) {
     localStorage.setItem(TOKEN_KEY, issued);
   }
   setSocket(socket);
+  if (isTyped) {
+    return call("Users/CreateLoginCode", {}, closed).then((login) => {
+      [code, token, isTyped] = [login.token, null, false];
+      disconnect();
+      connect();
+    }, endSession);
+  }
   const identities = Promise.all([call("Users/WhoAmI", {}, closed), call("Control/Version", {}, closed)]);
   closed.addEventListener("abort", watchCluster());
   try {

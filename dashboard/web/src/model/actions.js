@@ -11,10 +11,23 @@ import { canPromote, isJob, isPaused, isUpdating } from "./health.js";
  * @property {string} subject
  * @property {string} description
  * @property {"primary" | "danger"} [style]
- * @property {number} [replicas] If set, the user is asked for a replica count, starting with this one.
- * @property {(replicas: number) => string[]} command
- * @property {(replicas: number) => Promise<object & {warnings?: string[]}>} run
+ * @property {Field[]} [fields]
+ * @property {(...values: string[]) => string[]} command Takes one value for each field, as does `run`.
+ * @property {(...values: string[]) => Promise<object & {warnings?: string[]}>} run
  */
+
+/**
+ * @typedef {object} Field
+ * @property {string} label
+ * @property {string} [value]
+ * @property {"number" | "lines"} [type]
+ * @property {number} [max]
+ * @property {string[]} [options]
+ * @property {boolean} [optional]
+ */
+
+/** As in core/src/limits.rs. */
+const MAX_REPLICAS = 100_000;
 
 /** How often a write is tried when the object changes between reading and writing it. */
 const MAX_ATTEMPTS = 5;
@@ -25,7 +38,7 @@ const MAX_ATTEMPTS = 5;
  */
 export function serviceActions(service) {
   if (!canOperate() || service.spec.own || service.removal) return [];
-  if (isJob(service)) return [runNow(service)];
+  if (isJob(service)) return jobActions(service);
   return [
     canPromote(service) && promote(service),
     (isUpdating(service) || isPaused(service)) && pauseOrResume(service),
@@ -73,9 +86,9 @@ function scale({ id, spec }) {
     label: "Scale",
     subject: spec.name,
     description: "Starts or stops tasks until this many are running.",
-    replicas: spec.replicated?.replicas ?? 0,
+    fields: [{ label: "Replicas", type: "number", max: MAX_REPLICAS, value: String(spec.replicated?.replicas ?? 0) }],
     command: (replicas) => ["service", "scale", `${spec.name}=${replicas}`],
-    run: (replicas) => call("Control/ScaleServices", { scales: [{ reference: id, replicas }] }),
+    run: (replicas) => call("Control/ScaleServices", { scales: [{ reference: id, replicas: Number(replicas) }] }),
   };
 }
 
@@ -117,15 +130,30 @@ function pauseOrResume(service) {
   };
 }
 
-/** @param {api.Service} service @returns {Action} */
-function runNow({ id, spec: { name } }) {
-  return {
-    label: "Run now",
-    subject: name,
-    description: "Starts a run of this job.",
-    command: () => ["job", "run", name],
-    run: () => call("Automation/ChangeJob", { reference: id, action: "JOB_ACTION_RUN" }),
-  };
+/** @param {api.Service} job */
+function jobActions({ id, spec, automation }) {
+  /** @param {string} label @param {api.JobAction} action @param {string} description @returns {Action} */
+  const change = (label, action, description) => ({
+    label,
+    subject: spec.name,
+    description,
+    command: () => ["job", action.replace("JOB_ACTION_", "").toLowerCase(), spec.name],
+    run: () => call("Automation/ChangeJob", { reference: id, action }),
+  });
+  const [isScheduled, status] = [Boolean(spec.automation?.schedule), automation?.job];
+  return [
+    change("Run now", "JOB_ACTION_RUN", "Starts a run of this job."),
+    Boolean(status?.runs?.some((run) => run.state === "RUN_STATE_RUNNING")) &&
+      change("Stop", "JOB_ACTION_STOP", "Ends the active run."),
+    isScheduled &&
+      (status?.suspended
+        ? change("Resume", "JOB_ACTION_RESUME", "Starts runs at their scheduled times again.")
+        : change(
+            "Suspend",
+            "JOB_ACTION_SUSPEND",
+            "Starts no scheduled run until you resume it. An active run continues.",
+          )),
+  ].filter((action) => action !== false);
 }
 
 /** @param {api.Node} node @param {"active" | "drain"} value @returns {Action} */
@@ -155,7 +183,7 @@ function setAvailability({ id }, value) {
  * @param {string} reference
  * @param {(current: api.Service) => Promise<T>} write
  */
-function editService(reference, write) {
+export function editService(reference, write) {
   return retryIfStale(async () => write((await call("Control/GetService", { reference })).service.service));
 }
 

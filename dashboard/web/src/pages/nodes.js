@@ -8,13 +8,24 @@ import { nodeActions } from "../model/actions.js";
 import { networkProblems, nodeRole, nodeStatus } from "../model/status.js";
 import { actionButtons } from "../ui/action-dialog.js";
 import { statusColumn, usageColumns } from "../ui/columns.js";
-import { card, errorNotice, facts, mono, nodeLink, notFound, notice, pageHeader, pairs } from "../ui/elements.js";
+import {
+  card,
+  errorNotice,
+  facts,
+  meter,
+  mono,
+  nodeLink,
+  notFound,
+  notice,
+  pageHeader,
+  pairs,
+} from "../ui/elements.js";
 import { liveTasksByNode, nodeMeters } from "../ui/node-map.js";
 import { table } from "../ui/table.js";
 import { TaskTable } from "../ui/task-table.js";
 
 export function Nodes() {
-  const [list, usage] = [useNodes(), useUsage()];
+  const [list, usage] = [useNodes(), useUsage({ totalsOnly: true, hosts: true })];
   const tasks = liveTasksByNode();
   const nodes = table({
     title: "All nodes",
@@ -31,6 +42,13 @@ export function Nodes() {
       { title: "Version", minor: true, value: (node) => node.description?.engineVersion },
       { title: "Tasks", kind: "number", value: (node) => tasks.get(node.id)?.length ?? 0 },
       ...usageColumns(usage?.nodes),
+      {
+        title: "Load",
+        kind: "number",
+        value: (node) => usage?.hosts?.[node.id]?.load,
+        cell: (node) => load(usage?.hosts?.[node.id]),
+      },
+      { title: "Disk", cell: (node) => disk(usage?.hosts?.[node.id]) },
       { title: "", kind: "buttons", cell: (node) => actionButtons(nodeActions(node)) },
     ],
   });
@@ -39,7 +57,7 @@ export function Nodes() {
 
 /** @param {import("../pages.js").PageProps} props */
 export function Node({ name: id }) {
-  const [list, usage] = [useNodes(), useUsage()];
+  const [list, usage] = [useNodes(), useUsage({ totalsOnly: true, hosts: true })];
   const node = cluster.nodes.get(id);
   if (!node) return notFound("node", id);
   const { address, os, arch, engineVersion, resources } = node.description ?? {};
@@ -52,6 +70,8 @@ export function Node({ name: id }) {
     Version: engineVersion,
     Capacity:
       resources?.cpuNanos && `${plural(Number(resources.cpuNanos) / 1e9, "CPU")}, ${bytes(resources.memoryBytes)}`,
+    Load: load(usage?.hosts?.[id]),
+    Disk: disk(usage?.hosts?.[id]),
     "CPU of tasks": meters?.cpu,
     "Memory of tasks": meters?.memory,
     Labels: pairs(node.spec.labels),
@@ -68,4 +88,13 @@ export function Node({ name: id }) {
     card("Details", details),
     h(TaskTable, { tasks: tasks.filter((task) => task.node === id) }),
   ];
+}
+
+/** @param {api.HostUsage} [host] */
+const load = (host) => host && (host.load ?? 0).toFixed(2);
+
+/** @param {api.HostUsage} host */
+function disk({ diskUsed, diskFree = "0" } = {}) {
+  const share = Number(diskUsed) / (Number(diskUsed) + Number(diskFree));
+  return diskUsed && meter(share, share > 0.9 ? "bad" : "good", `${bytes(diskFree)} free`);
 }

@@ -4,7 +4,9 @@ import { h } from "preact";
 import { useQuery, useVolumes } from "../api/queries.js";
 import { bytes, dateTime, duration, enumLabel, millis } from "../format.js";
 import { backupStatus, status } from "../model/status.js";
+import { backupActions, volumeActions } from "../model/volume-actions.js";
 import { href } from "../router.js";
+import { actionButtons } from "../ui/action-dialog.js";
 import { ageColumn, statusColumn } from "../ui/columns.js";
 import { select } from "../ui/controls.js";
 import {
@@ -65,7 +67,7 @@ export function Volume({ name, tab: node }) {
     if (!volume) return notFound("volume", name);
     const { policy, backup } = volume;
     const options = replicas.map((replica) => [replica.node ?? "", `On ${replica.hostname}`]);
-    const actions =
+    const chooser =
       replicas.length > 1 &&
       select("Node", options, volume.node ?? "", (id) => location.assign(href("volumes", name, id)));
     const details = facts({
@@ -80,7 +82,11 @@ export function Volume({ name, tab: node }) {
         .join(", "),
     });
     return [
-      pageHeader(name, { parent: "volumes", status: volumeStatus(volume), actions }),
+      pageHeader(name, {
+        parent: "volumes",
+        status: volumeStatus(volume),
+        actions: [chooser, actionButtons(volumeActions(volume))],
+      }),
       [backup?.error, backup?.checkError, backup?.retentionError].map((text) => text && notice("bad", text)),
       card("Details", details),
       backup?.last
@@ -91,7 +97,8 @@ export function Volume({ name, tab: node }) {
 }
 
 /** @param {{volume: api.VolumeSummary}} props */
-function Backups({ volume: { name, replica, backup, operation } }) {
+function Backups({ volume }) {
+  const { name, replica, backup, operation } = volume;
   const { data, error } = useQuery(
     "Backups/ListBackups",
     { volume: name, replica },
@@ -110,6 +117,7 @@ function Backups({ volume: { name, replica, backup, operation } }) {
       { title: "Node", value: (row) => row.host },
       { title: "Size", kind: "number", cell: (row) => bytes(row.size) },
       { title: "Added", kind: "number", cell: (row) => bytes(row.added) },
+      { title: "", kind: "buttons", cell: (row) => actionButtons(backupActions(volume, row)) },
     ],
   });
 }

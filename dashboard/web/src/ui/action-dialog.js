@@ -5,21 +5,21 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { DISCONNECTED } from "../api/calls.js";
 import { session } from "../api/session.js";
 import { redraw } from "../redraw.js";
-import { commandBox } from "./controls.js";
+import { commandBox, select } from "./controls.js";
 import { errorNotice } from "./elements.js";
 import { html, valueOf } from "./html.js";
 import { toast } from "./toasts.js";
 
-/** @import { Action } from "../model/actions.js" */
-
-/** As in core/src/limits.rs. */
-const MAX_REPLICAS = 100_000;
+/** @import { Action, Field } from "../model/actions.js" */
 
 /**
  * The dialog outlives its button, which a change of the cluster may remove.
  * @type {{action: Action} | undefined}
  */
 let opened;
+
+/** Counts the successful actions, so that a query can be repeated after each. */
+export let appliedActions = 0;
 
 /** @param {Action} [action] */
 function show(action) {
@@ -44,7 +44,8 @@ export const actionDialog = () => opened && h(ActionDialog, { key: opened, ...op
 /** @param {{action: Action}} props */
 function ActionDialog({ action }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
-  const [replicas, setReplicas] = useState(String(action.replicas));
+  const fields = action.fields ?? [];
+  const [values, setValues] = useState(fields.map((field) => field.value ?? field.options?.[0] ?? ""));
   const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState(/** @type {api.ErrorDetails | undefined} */ (undefined));
   const title = `${action.label}: ${action.subject}`;
@@ -68,31 +69,39 @@ function ActionDialog({ action }) {
   const submit = (event) => {
     event.preventDefault();
     setBusy(true);
-    action.run(Number(replicas)).then(({ warnings = [] }) => {
+    action.run(...values).then(({ warnings = [] }) => {
+      appliedActions++;
       toast("good", `Applied to ${action.subject}: ${action.label.toLowerCase()}`);
       for (const warning of warnings) toast("warn", warning);
       close();
     }, onFailure);
   };
 
-  const input = html`
-    <label class="field">
-      Replicas
-      <input type="number" required autofocus min="0" max=${MAX_REPLICAS} value=${replicas}
-        onInput=${(/** @type {Event} */ event) => setReplicas(valueOf(event))} />
-    </label>`;
   return html`
     <dialog ref=${dialog} aria-label=${title} onClose=${() => opened?.action === action && show()}>
       <form onSubmit=${submit}>
         <h2>${title}</h2>
         <p class="muted">${action.description}</p>
-        ${action.replicas !== undefined && input}
-        <div class="field">Command line${commandBox(action.command(Number(replicas)))}</div>
+        ${fields.map((field, index) => input(field, values[index], (value) => setValues((old) => old.with(index, value))))}
+        <div class="field">Command line${commandBox(action.command(...values))}</div>
         ${errorNotice(error)}
         <div class="row actions">
           <button type="button" autofocus onClick=${close}>${isBusy ? "Close" : "Cancel"}</button>
-          <button class="primary ${action.style ?? ""}" disabled=${isBusy}>${action.label}</button>
+          <button class="primary ${action.style ?? ""}" disabled=${isBusy}>${isBusy ? "Working…" : action.label}</button>
         </div>
       </form>
     </dialog>`;
+}
+
+/** @param {Field} field @param {string} value @param {(value: string) => void} onChange */
+function input({ label, type, max, options, optional }, value, onChange) {
+  const onInput = (/** @type {Event} */ event) => onChange(valueOf(event));
+  // A spelling service must not receive a secret.
+  const common = { value, onInput, required: !optional, autofocus: true, autocomplete: "off", spellcheck: false };
+  const text =
+    type === "lines"
+      ? html`<textarea rows="6" ...${common} />`
+      : html`<input type=${type} min="0" max=${max} ...${common} />`;
+  const choices = options?.map((option) => [option, option || "None"]);
+  return html`<label class="field">${label}${choices ? select(label, choices, value, onChange) : text}</label>`;
 }

@@ -10,6 +10,8 @@ const PATHS = {
   services: "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9",
   jobs: `${CIRCLE}M12 7v5l3 2`,
   routes: `${CIRCLE}h18M12 3q-8 9 0 18 8-9 0-18`,
+  secrets: "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4",
+  configs: "M4 7h16M4 17h16M9 4v6M15 14v6",
   nodes: "M3 4h18v6H3zM3 14h18v6H3zM7 7h1M7 17h1",
   volumes: "M4 6a8 3 0 1 0 16 0A8 3 0 1 0 4 6v12a8 3 0 0 0 16 0V6M4 12a8 3 0 0 0 16 0",
   events: "M3 12h4l3-8 4 16 3-8h4",

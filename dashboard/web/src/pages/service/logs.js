@@ -4,6 +4,7 @@ import { h } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { cluster } from "../../api/cluster.js";
 import { compareText, dateTime, shortId } from "../../format.js";
+import { downloadLog } from "../../model/log-download.js";
 import { followLog, MAX_LINES } from "../../model/log-tail.js";
 import { taskName, taskStatus } from "../../model/status.js";
 import { serviceHref } from "../../router.js";
@@ -33,6 +34,7 @@ export function Logs({ service, task = "" }) {
       select("Task", options, task, (id) => location.assign(serviceHref(service, "logs", id))),
       searchBox("Search", text, setText),
       checkbox("Regular expression", isRegex, setRegex),
+      html`<button onClick=${() => downloadLog(service, task, grep)}>Download</button>`,
     ]),
     commandBox(["service", "logs", "--follow", ...(grep ? [`--grep=${grep}`] : []), task || service.spec.name]),
   ];

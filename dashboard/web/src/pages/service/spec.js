@@ -1,6 +1,8 @@
 // The main settings of a service. Environment values are left out, since a dashboard is often on a shared screen.
 
 import { bytes, enumLabel, plural } from "../../format.js";
+import { specActions } from "../../model/spec-actions.js";
+import { actionButtons } from "../../ui/action-dialog.js";
 import { commandBox } from "../../ui/controls.js";
 import { age, card, facts, mono, pairs, stackLink, tags } from "../../ui/elements.js";
 
@@ -32,7 +34,11 @@ export function Spec({ service }) {
     Labels: pairs(container.labels),
   });
   const command = service.spec.own ? ["inspect", service.id] : ["service", "inspect", service.spec.name];
-  return [card("Service", general), card("Container", process), commandBox(command)];
+  return [
+    card("Service", general),
+    card("Container", process, actionButtons(specActions(service))),
+    commandBox(command),
+  ];
 }
 
 /** @param {api.PublishedPort} port */
