@@ -14,6 +14,7 @@ mod first_run;
 mod helpers;
 mod hooks;
 mod hostile;
+mod install_script;
 mod leaving;
 mod login;
 mod machine;
