@@ -25,7 +25,7 @@ pub enum LookupError {
     #[error("image {image} on this node has no blob {blob}; it may belong to another platform")]
     NoBlob { image: Digest, blob: Digest },
     /// The ID prefix matches several images.
-    #[error("{name:?} is the beginning of {count} image ids; give more digits")]
+    #[error("{name:?} is the beginning of {count} image ids; give more digits, or a name")]
     Ambiguous { name: String, count: usize },
     /// A blob of the image cannot be read.
     #[error("the image cannot be read")]
@@ -114,8 +114,17 @@ pub(crate) fn resolve_shared(
     }))
 }
 
-/// Finds an image by reference or ID prefix.
+/// Finds an image by reference or ID prefix. A pulled and a loaded copy have one ID and the same files, so either serves.
 pub(crate) fn find(store: &ImageStore, text: &str) -> Result<ImageMatch, LookupError> {
+    find_copy(store, text, true)
+}
+
+/// Like [`find`]. Unless `accepts_any`, an ID with several copies is ambiguous.
+pub(crate) fn find_copy(
+    store: &ImageStore,
+    text: &str,
+    accepts_any: bool,
+) -> Result<ImageMatch, LookupError> {
     let not_found = || LookupError::NotFound {
         name: text.chars().take(300).collect(),
     };
@@ -136,15 +145,19 @@ pub(crate) fn find(store: &ImageStore, text: &str) -> Result<ImageMatch, LookupE
         return Err(not_found());
     }
     let has_prefix = |digest: &Digest| digest.hex().starts_with(prefix);
-    let mut matches: Vec<Digest> = Vec::new();
+    let mut matches = Vec::new();
     for image in store.records.images()? {
         if has_prefix(&image.config) || has_prefix(&image.manifest) || image.indexes.iter().any(has_prefix) {
-            matches.push(image.manifest);
+            matches.push(image);
         }
     }
+    matches.dedup_by(|a, b| accepts_any && a.config == b.config);
     match matches.len() {
         0 => Err(not_found()),
-        1 => matches.pop().map(ImageMatch::Id).ok_or_else(not_found),
+        1 => matches
+            .pop()
+            .map(|it| ImageMatch::Id(it.manifest))
+            .ok_or_else(not_found),
         count => Err(LookupError::Ambiguous {
             name: text.to_owned(),
             count,

@@ -82,7 +82,7 @@ pub(crate) fn remove(
     mode: RemoveMode,
 ) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
     let guard = store.commit_lock();
-    let found = find::find(store, text)?;
+    let found = find::find_copy(store, text, false)?;
     let image = found.image().clone();
     let names: Vec<Reference> = store
         .records
