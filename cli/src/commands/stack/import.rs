@@ -45,6 +45,9 @@ pub(crate) struct ImportArgs {
     /// Remove Shoal's stack, and start Docker's services again
     #[arg(long, conflicts_with = "plan")]
     undo: bool,
+    /// Accept services that Docker could not start on their data again
+    #[arg(long, conflicts_with = "undo")]
+    one_way: bool,
 }
 
 /// An application as Docker runs it, with its translation.
@@ -124,6 +127,12 @@ pub(crate) async fn run(client: &Client, args: ImportArgs) -> Result<()> {
         Some(import) => import,
         None => compose::read(&connection, &engines, name).await?,
     };
+    if !args.one_way {
+        import
+            .handover
+            .check_reversible()
+            .context("--undo would not work; pass --one-way to import without it")?;
+    }
     Box::pin(import.run(&client, &engines, args.plan)).await
 }
 

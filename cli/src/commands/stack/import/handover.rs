@@ -28,6 +28,8 @@ pub(super) struct SwarmService {
     pub(super) running: usize,
     /// Constraints that return the tasks to their data, which Swarm does not consider.
     pub(super) pins: Vec<String>,
+    /// Whether replicas on several machines have volumes of their own, for which no constraint exists.
+    pub(super) is_scattered: bool,
 }
 
 impl Handover {
@@ -112,8 +114,24 @@ impl Handover {
         Ok(())
     }
 
+    pub(super) fn check_reversible(&self) -> Result<()> {
+        let names = Vec::from_iter(
+            self.services
+                .iter()
+                .filter(|it| it.is_scattered)
+                .map(|it| text(&it.spec["Name"])),
+        );
+        ensure!(
+            names.is_empty(),
+            "Swarm cannot return the replicas of {} to the machines that have their volumes",
+            names.join(", ")
+        );
+        Ok(())
+    }
+
     /// Fails if the user has removed the services from Docker.
     pub(super) async fn check_resumable(&self, home: &Engine) -> Result<()> {
+        self.check_reversible()?;
         let services = self.services.iter().map(|it| format!("services/{}", it.id));
         for object in services.chain(
             self.containers
@@ -141,8 +159,8 @@ impl Handover {
                     .map(drop),
             );
         }
-        let mut resumed = Vec::new();
-        for service in &self.services {
+        let (mut resumed, services) = (Vec::new(), self.services.iter().filter(|it| !it.is_scattered));
+        for service in services.clone() {
             // The user may have deployed it again.
             if constraints(&home.get(&format!("services/{}", service.id)).await?["Spec"])
                 .contains(&json!(STOPPED))
@@ -153,7 +171,7 @@ impl Handover {
             }
         }
         all_of(results)?;
-        for service in &self.services {
+        for service in services {
             let (name, is_resumed) = (
                 text(&service.spec["Name"]),
                 resumed.iter().any(|it| it.id == service.id),
@@ -182,10 +200,8 @@ impl Handover {
             })
             .await?;
         }
-        home.server
-            .run(r#"rm -f "$1""#, &[&path(&self.name)])
-            .await
-            .map(drop)
+        home.server.run(r#"rm -f "$1""#, &[&path(&self.name)]).await?;
+        self.check_reversible().context("some services stay stopped: copy their volumes to one machine, and deploy them there with Docker")
     }
 }
 

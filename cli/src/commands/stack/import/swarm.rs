@@ -65,6 +65,7 @@ pub(super) async fn read<'a>(
                     spec: service["Spec"].clone(),
                     running: containers.iter().filter(|it| it.is_running()).count(),
                     pins,
+                    is_scattered: !spec.mode.is_global() && is_scattered(service, &containers),
                 });
             } else {
                 ensure!(
@@ -164,6 +165,15 @@ pub(super) async fn container<'a>(engines: &'a [Engine], task: &Value) -> Result
         Some(engine) => engine.container(id).await,
         None => Ok(None),
     }
+}
+
+fn is_scattered(service: &Value, containers: &[Container<'_>]) -> bool {
+    items(&service["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"])
+        .iter()
+        .any(|it| text(&it["Source"]).contains(".Task.Slot"))
+        && containers
+            .windows(2)
+            .any(|it| it[0].engine.node.id != it[1].engine.node.id)
 }
 
 fn pins(containers: &[Container<'_>], nodes: &[Value]) -> Vec<String> {

@@ -14,7 +14,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 use shoal_api::v1;
 use shoal_core::model::{Mount, MountSource, ServiceSpec};
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 const COPY: &str = r#"exec bash -o pipefail -c 'tar -C "$0" --format=posix --sparse --numeric-owner --xattrs --xattrs-include="*" -c . | shoal volume "${@:2}" import --replace "$1"' "$@""#;
 
@@ -105,7 +105,26 @@ pub(super) async fn plan<'a>(
         &Vec::from_iter(import.containers.values().flatten()),
     )
     .await?;
+    import.warnings.extend(left_behind(&copies, engines).await?);
     Ok(copies)
+}
+
+/// Describes the volumes that Swarm has abandoned by moving their tasks.
+async fn left_behind(copies: &[VolumeCopy<'_>], engines: &[Engine]) -> Result<BTreeSet<String>> {
+    let mut warnings = BTreeSet::new();
+    for (name, engine) in copies
+        .iter()
+        .flat_map(|copy| engines.iter().map(|it| (&copy.name, it)))
+    {
+        if copies
+            .iter()
+            .all(|it| it.name != *name || it.engine.node.id != engine.node.id)
+            && engine.find(&format!("volumes/{name}")).await?.is_some()
+        {
+            warnings.insert(format!("Docker has another volume {name} on {}, which no task uses and which is not copied; check whether it has data that you need", engine.node.name()));
+        }
+    }
+    Ok(warnings)
 }
 
 fn named_mount<'a>(service: &'a mut ServiceSpec, target: &str) -> Option<&'a mut MountSource> {
@@ -211,7 +230,7 @@ async fn check(copies: &mut [VolumeCopy<'_>], connection: &Connection, own: &[&C
             && (!old.users.is_empty() || same.iter().all(|it| it.engine.node.id.as_str() != old.node))
         {
             bail!(
-                "Shoal has another volume {} on {}: export it if you need it, and remove it",
+                "Shoal has another volume {} on {}, which may have data that Docker's task lacks: export it before you remove it",
                 old.name,
                 old.hostname
             );
