@@ -35,7 +35,7 @@ pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> 
     {
         if store.is_some() || consistency.is_some() {
             return Err(forbidden(
-                "only administrators may choose another store or consistency than the policy's",
+                "only administrators may choose another store or consistency than the policy's; x-shoal.backup in the compose file sets the policy",
             ));
         }
         names

@@ -225,7 +225,7 @@ fn write_built_project(host: &Host) -> Result<()> {
 fn watching_reaches_new_tasks_and_leaves_no_copied_files() -> Result<()> {
     let host = Host::with_busybox("laptop")?;
     write_built_project(&host)?;
-    let watcher = Background(command(&host, "exec shoal up --watch").spawn()?);
+    let watcher = Background(command(&host, "echo $$ >/run/watcher; exec shoal up --watch").spawn()?);
     for (edit, files) in [
         ("true", "<first>"),
         ("echo no >src/a.tmp; printf other >src/page", "<other>"),
@@ -233,6 +233,11 @@ fn watching_reaches_new_tasks_and_leaves_no_copied_files() -> Result<()> {
         ("shoal service update --force web", "<new>"),
         ("echo 'RUN printf ! >/src/z' >>Dockerfile; rm src/a.tmp", "<new!>"),
         ("printf ? >src/y", "<new?!>"),
+        ("rm -r 'src/a b'; printf file >'src/a b'", "<file?!>"),
+        (
+            "shoal exec web sh -c 'mkdir /k; printf 1 >/k/1; ln -s /k /src/k'; mkdir src/k; printf 2 >src/k/2",
+            "<12file?!>",
+        ),
     ] {
         expect(&host, edit, &[])?;
         until(files, WAIT_TIMEOUT, || {
@@ -243,7 +248,16 @@ fn watching_reaches_new_tasks_and_leaves_no_copied_files() -> Result<()> {
             )
         })?;
     }
+    expect(&host, "kill $(cat /run/watcher)", &[])?;
+    until("the watcher's end", WAIT_TIMEOUT, || {
+        expect(&host, "test ! -e /proc/$(cat /run/watcher)/exe", &[])
+    })?;
     drop(watcher);
+    expect(
+        &host,
+        "(shoal service run web sh -c 'while echo a; do sleep 0.1; done' || echo code $? >/run/code) | head -1; cat /run/code",
+        &["code 141"],
+    )?;
     expect(
         &host,
         "rm src/y; shoal up -d; shoal exec web test ! -e /src/y",

@@ -79,6 +79,14 @@ pub(crate) async fn sync(container: &ContainerTarget, entries: Vec<(PathBuf, Pat
         .map(drop)
 }
 
+/// Returns whether the path is known to lead to a directory.
+pub(crate) async fn is_directory(container: &ContainerTarget, path: &str) -> bool {
+    matches!(
+        stat_destination(container, path).await,
+        Ok((_, Existing::Directory))
+    )
+}
+
 /// Returns the destination path and what exists there, following a symlink.
 async fn stat_destination(container: &ContainerTarget, path: &str) -> Result<(String, Existing)> {
     // A relative path is resolved against the container's root directory.

@@ -11,6 +11,7 @@ use crate::{
     },
     complete::{Names, names},
     connect::Connection,
+    failure::Exit,
     output::{note_line, print},
     response::rpc_error,
     spec::{Pair, parse_pair},
@@ -18,6 +19,9 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
+
+/// The exit code after SIGPIPE.
+const BROKEN_PIPE: Exit = Exit(141);
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RunArgs {
@@ -73,6 +77,8 @@ pub(crate) async fn run(client: &Client, args: RunArgs) -> Result<()> {
         Err(error) => Err(not_run(error)),
         Ok(task) => match Box::pin(attach_to_task(&connection, task, options, true)).await {
             Ok(SessionEnd::Exited(exit)) => session::exit_result(&exit),
+            // The reader of the output has left. The run ends as a local command would.
+            Err(error) if matches!(error.downcast_ref(), Some(Exit(0))) => Err(BROKEN_PIPE.into()),
             end => {
                 note_line(&format!(
                     "shoal: {name} may still be running. `shoal service logs` and `ps` show its result, and `rm` removes it."

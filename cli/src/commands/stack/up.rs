@@ -19,13 +19,14 @@ use crate::{
     output::{note_line, one_line, print},
     progress::Omissions,
     response::rpc_error,
+    signals::wait_for_signal,
     terminal::confirm_or_require_force,
     units::rfc3339,
 };
 use anyhow::{Result, ensure};
 use shoal_api::v1;
 use shoal_compose::{Loaded, WatchAction};
-use shoal_core::model::{HttpRoute, Protocol, RestartCondition, RoutingSettings, StackSpec};
+use shoal_core::model::{HttpRoute, MountSource, Protocol, RestartCondition, RoutingSettings, StackSpec};
 use std::{collections::BTreeSet, net::SocketAddr};
 
 #[derive(Clone, Debug, clap::Args)]
@@ -53,7 +54,10 @@ pub(crate) struct UpArgs {
     /// Send registry credentials to the cluster, so that nodes can pull the images
     #[arg(long)]
     with_registry_auth: bool,
-    /// Do not ask before removing routes or backup policies, or replacing another folder's stack
+    /// Also upload files and read-only directories that the running stack mounts as host paths or data
+    #[arg(long)]
+    ship_files: bool,
+    /// Do not ask before removing routes, volume mounts or backup policies, or replacing another folder's stack
     #[arg(long)]
     force: bool,
 }
@@ -92,6 +96,7 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
         return client.invoke(&logs).await;
     };
     tokio::select! {
+        exit = wait_for_signal() => Err(exit?.into()),
         result = client.invoke(&logs) => result,
         result = Box::pin(watcher.run(&client, async || deploy(&mut destination, &args, &start).await)) => result,
     }
@@ -104,6 +109,7 @@ async fn deploy(destination: &mut Destination, args: &UpArgs, start: &str) -> Re
         build: !args.no_build,
         no_build: args.no_build,
         plan: args.plan,
+        ship_files: args.ship_files,
         with_registry_auth: args.with_registry_auth,
         memory: BuildMemory {
             bytes: args.build_memory,
@@ -185,7 +191,7 @@ fn shared_parts(project: &Project, loaded: &Loaded) -> Omissions {
     )
 }
 
-/// Gives a target's data the default backup policy, and asks before the deploy removes a route or a policy.
+/// Gives a target's data the default backup policy, and asks before the deploy removes a route, a mount or a policy.
 async fn protect(connection: &Connection, spec: &mut StackSpec, args: &UpArgs) -> Result<()> {
     let old: StackSpec = match connection
         .control()
@@ -205,7 +211,7 @@ async fn protect(connection: &Connection, spec: &mut StackSpec, args: &UpArgs) -
         Err(status) if status.code() == tonic::Code::NotFound => StackSpec::default(),
         Err(status) => return Err(rpc_error(status)),
     };
-    let mut lost = BTreeSet::new();
+    let mut lost = dropped_volumes(&old, spec);
     if spec.backups.default.is_none() {
         let had_default = old.backups.default == Some(default_policy());
         lost.extend(
@@ -248,6 +254,36 @@ async fn protect(connection: &Connection, spec: &mut StackSpec, args: &UpArgs) -
         true => Ok(()),
         false => Err(Exit(1).into()),
     }
+}
+
+/// Describes the named volumes in whose place a service would get a folder that lasts no longer than its container.
+fn dropped_volumes(old: &StackSpec, new: &StackSpec) -> BTreeSet<String> {
+    let mut dropped = BTreeSet::new();
+    for (key, service) in &new.services {
+        let lasting = Vec::from_iter(
+            service
+                .task
+                .container
+                .mounts
+                .iter()
+                .filter(|it| !matches!(it.source, MountSource::Volume { name: None, .. })),
+        );
+        for mount in old
+            .services
+            .get(key)
+            .into_iter()
+            .flat_map(|it| &it.task.container.mounts)
+        {
+            if let MountSource::Volume { name: Some(name), .. } = &mount.source
+                && lasting
+                    .iter()
+                    .all(|it| it.target != mount.target && it.source != mount.source)
+            {
+                dropped.insert(format!("the mount of volume {name} at {} in {key}", mount.target));
+            }
+        }
+    }
+    dropped
 }
 
 /// An operator may not add retention to data that has backups, so only a new stack of an operator gets the policy.

@@ -182,23 +182,34 @@ impl ActiveRule {
         if paths.is_empty() {
             return Ok(());
         }
-        let (present, removed): (Vec<_>, Vec<_>) = paths
+        let container = ContainerResolver::new(client, NodeArg::default())
+            .await?
+            .resolve(task)
+            .await?;
+        let is_dir = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
+        let (mut present, mut removed) = (Vec::new(), Vec::new());
+        // A folder that is removed or replaced takes its files with it.
+        for path in paths
             .iter()
-            .map(|it| (it.clone(), self.target(it)))
-            .partition(|it| it.0.symlink_metadata().is_ok());
-        upload::sync(
-            &ContainerResolver::new(client, NodeArg::default())
-                .await?
-                .resolve(task)
-                .await?,
-            present,
-        )
-        .await?;
+            .filter(|it| it.ancestors().skip(1).all(|it| !paths.contains(it) || is_dir(it)))
+        {
+            let target = self.target(path);
+            if path.symlink_metadata().is_err() {
+                removed.push(target);
+            } else if !is_dir(path)
+                || self.files.was_link(path)
+                || !upload::is_directory(&container, &target.to_string_lossy()).await
+            {
+                // An existing folder stays, since it may be a link of the image.
+                present.push((path.clone(), target));
+            }
+        }
+        upload::sync(&container, present).await?;
         for chunk in removed.chunks(REMOVALS_PER_COMMAND) {
             let command = ["rm", "-rf"]
                 .map(str::to_owned)
                 .into_iter()
-                .chain(chunk.iter().map(|it| it.1.display().to_string()))
+                .chain(chunk.iter().map(|it| it.display().to_string()))
                 .collect();
             exec(
                 client,

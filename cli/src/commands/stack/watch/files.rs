@@ -24,6 +24,8 @@ pub(super) struct WatchedFiles {
     ignored: Vec<(PathBuf, IgnorePatterns)>,
     included: Option<IgnorePatterns>,
     listing: Listing,
+    /// The paths that have ever been symbolic links.
+    links: BTreeSet<PathBuf>,
 }
 
 impl WatchedFiles {
@@ -54,6 +56,7 @@ impl WatchedFiles {
             ignored,
             included,
             listing: Listing::new(),
+            links: BTreeSet::new(),
         };
         files.take_changes()?;
         Ok(files)
@@ -61,6 +64,10 @@ impl WatchedFiles {
 
     pub(super) fn all(&self) -> BTreeSet<PathBuf> {
         self.listing.keys().cloned().collect()
+    }
+
+    pub(super) fn was_link(&self, path: &Path) -> bool {
+        self.links.contains(path)
     }
 
     /// Returns the paths that were added, changed or removed since the last call.
@@ -87,7 +94,7 @@ impl WatchedFiles {
             .collect())
     }
 
-    fn visit(&self, path: &Path, listing: &mut Listing, pending: &mut Vec<PathBuf>) -> io::Result<()> {
+    fn visit(&mut self, path: &Path, listing: &mut Listing, pending: &mut Vec<PathBuf>) -> io::Result<()> {
         let is_root = path == self.root;
         let matches = |base: &Path, patterns: &IgnorePatterns| {
             path.strip_prefix(base)
@@ -102,6 +109,7 @@ impl WatchedFiles {
         } else {
             fs::symlink_metadata(path)
         }?;
+        self.links.extend(metadata.is_symlink().then(|| path.to_owned()));
         if metadata.is_dir() {
             for entry in fs::read_dir(path)? {
                 pending.push(entry?.path());
