@@ -76,7 +76,11 @@ impl BuildJob {
         });
         let result = match connection.local().image_build(stream).await {
             Ok(result) => show_progress(result.into_inner(), request_files, quiet).await,
-            Err(status) => Err(rpc_error(status)),
+            Err(status) => {
+                // The upload waits for this.
+                drop(request_files);
+                Err(rpc_error(status))
+            }
         };
         // A local read error is the cause of any error from the node, so report it first.
         upload.finish().await?;
