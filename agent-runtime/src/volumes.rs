@@ -307,7 +307,10 @@ impl Volumes {
     pub async fn populate(&self, name: &str, lowers: &[PathBuf], path: &Path) -> Result<(), PopulateError> {
         let volume = self.inspect(name).await?;
         // Entries cannot be renamed into another file system, such as a disk that is mounted at `_data`.
-        if volume.is_plugin() || !volume.options.is_empty() || is_mounted(&volume.mountpoint).unwrap_or(false)
+        if volume.is_plugin()
+            || !volume.options.is_empty()
+            || volume.mountpoint.is_symlink()
+            || is_mounted(&volume.mountpoint).unwrap_or(false)
         {
             return self.populate_subpath((name, Path::new(".")), lowers, path).await;
         }

@@ -32,7 +32,7 @@ const REDACTED: [&str; 14] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 32] = [
+const FILES: [&str; 33] = [
     "access",
     "addresses",
     "alerts",
@@ -51,6 +51,7 @@ const FILES: [&str; 32] = [
     "host_paths",
     "images",
     "local",
+    "mirrors",
     "needs",
     "nouns",
     "operations",

@@ -19,6 +19,7 @@ mod container;
 mod devices;
 mod dispatch;
 mod error;
+mod mirror;
 mod network;
 mod node;
 mod object;

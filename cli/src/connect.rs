@@ -27,9 +27,10 @@ use shoal_api::{
         cluster_backups_client::ClusterBackupsClient, containers_client::ContainersClient,
         control_client::ControlClient, dashboard_client::DashboardClient, exec_client::ExecClient,
         floating_addresses_client::FloatingAddressesClient, images_client::ImagesClient,
-        local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
-        problems_client::ProblemsClient, routing_client::RoutingClient, usage_client::UsageClient,
-        users_client::UsersClient, volumes_client::VolumesClient, watch_client::WatchClient,
+        local_client::LocalClient, logs_client::LogsClient, mirrors_client::MirrorsClient,
+        payloads_client::PayloadsClient, problems_client::ProblemsClient, routing_client::RoutingClient,
+        usage_client::UsageClient, users_client::UsersClient, volumes_client::VolumesClient,
+        watch_client::WatchClient,
     },
 };
 use slow_notice::SlowNotice;
@@ -398,6 +399,10 @@ impl Connection {
 
     pub(crate) fn users(&self) -> UsersClient<ClientChannel> {
         UsersClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn mirrors(&self) -> MirrorsClient<ClientChannel> {
+        MirrorsClient::new(self.channel.clone())
     }
 
     pub(crate) fn volumes(&self) -> VolumesClient<ClientChannel> {

@@ -19,17 +19,18 @@ pub(crate) fn of_stack(
         .values()
         .filter_map(|volume| Some((volume.name.clone(), volume.backup.clone()?)));
     StackBackups {
-        default: extension.and_then(|field| policy(reader, field)),
+        default: extension
+            .and_then(|it| reader.entries(it, keys::DATA_EXTENSION).pop())
+            .and_then(|(_, it)| policy(reader, &it)),
         volumes: policies.collect(),
         hooks,
     }
 }
 
 /// Reads `x-shoal` at the top level or of a volume.
-pub(crate) fn policy(reader: &mut Reader<'_>, extension: &Field<'_>) -> Option<BackupPolicy> {
-    let (_, field) = reader.entries(extension, keys::DATA_EXTENSION).pop()?;
+pub(crate) fn policy(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<BackupPolicy> {
     let mut policy = BackupPolicy::new(String::new());
-    for (key, value) in reader.entries(&field, keys::BACKUP) {
+    for (key, value) in reader.entries(field, keys::BACKUP) {
         match key {
             "to" => policy.store = reader.text(&value).unwrap_or_default(),
             "every" => policy.every = reader.duration(&value),
@@ -50,7 +51,7 @@ pub(crate) fn policy(reader: &mut Reader<'_>, extension: &Field<'_>) -> Option<B
     if policy.store.is_empty() {
         if !reader.report.has_error_within(&field.path) {
             reader.error(
-                &field,
+                field,
                 "expected the name of a backup store, such as {to: far, every: 1h}",
             );
         }

@@ -11,7 +11,7 @@ mod extension;
 
 pub(crate) use extension::{
     AFFINITY, AUTOSCALE, BACKUP, CANARY, DATA_EXTENSION, EXTENSION, PROBE, RETENTION, ROUTE, SCHEDULE,
-    SERVICE_EXTENSION, TARGET,
+    SERVICE_EXTENSION, TARGET, VOLUME_EXTENSION,
 };
 
 /// How a known key is handled.

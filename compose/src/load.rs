@@ -122,6 +122,8 @@ pub struct Loaded {
     pub targets: BTreeMap<String, Target>,
     /// The cluster's names of the declared volumes that are not external.
     pub own_volumes: BTreeSet<String>,
+    /// The sizes of the mirrored volumes, by their names in the cluster.
+    pub mirrors: BTreeMap<String, u64>,
     /// The services that have `restart` or `deploy.restart_policy`.
     pub with_restart: BTreeSet<String>,
     /// Build settings by service.
@@ -415,12 +417,7 @@ fn read_stack(
     stack.backups = backups::of_stack(reader, fields.get(keys::EXTENSION), &volumes, scope.backup_hooks);
     loaded.project_binds = project_binds.take();
     loaded.writable_binds = writable_binds.take();
-    classify_services(&services, &stack, loaded);
-    loaded.own_volumes = volumes
-        .values()
-        .filter(|it| !it.is_external)
-        .map(|it| it.name.clone())
-        .collect();
+    classify(&services, &volumes, &stack, loaded);
     loaded.never_pulled = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
     links::add_container_aliases(reader, &services, &mut stack);
     links::resolve(reader, &services, &mut stack);
@@ -445,7 +442,21 @@ fn read_stack(
     Some(stack)
 }
 
-fn classify_services(services: &[(&str, Field<'_>)], stack: &StackSpec, loaded: &mut Loaded) {
+fn classify(
+    services: &[(&str, Field<'_>)],
+    volumes: &BTreeMap<String, volumes::Volume>,
+    stack: &StackSpec,
+    loaded: &mut Loaded,
+) {
+    loaded.own_volumes = volumes
+        .values()
+        .filter(|it| !it.is_external)
+        .map(|it| it.name.clone())
+        .collect();
+    loaded.mirrors = volumes
+        .values()
+        .filter_map(|it| Some((it.name.clone(), it.mirror?)))
+        .collect();
     let names = services.iter().map(|(name, _)| (*name).to_owned());
     loaded.inactive_services = names.filter(|name| !stack.services.contains_key(name)).collect();
     loaded.with_update_config = service::with_any(services, &["deploy.update_config"]);

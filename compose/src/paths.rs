@@ -127,7 +127,7 @@ pub(crate) fn rebase_service(service: &mut Node, dir: &str) {
     update_key(service, "develop", |develop| {
         update_key(develop, "watch", |rules| {
             for_each_item(rules, |rule| {
-                update_key(rule, "path", |path| rebase_text(path, dir))
+                update_key(rule, "path", |path| rebase_text(path, dir));
             });
         });
     });

@@ -20,6 +20,7 @@ pub(crate) struct Volume {
     pub(crate) labels: Labels,
     pub(crate) backup: Option<BackupPolicy>,
     pub(crate) is_external: bool,
+    pub(crate) mirror: Option<u64>,
 }
 
 /// Reads the top-level `volumes`. Relative host directories are resolved against `project_dir`.
@@ -43,7 +44,7 @@ pub(crate) fn volumes(
                 "external" => volume.is_external = reader.boolean(&value).unwrap_or_default(),
                 "driver_opts" => volume.driver.options = reader.plain_pairs(&value),
                 "labels" => volume.labels = reader.plain_pairs(&value),
-                keys::EXTENSION => volume.backup = backups::policy(reader, &value),
+                keys::EXTENSION => read_extension(reader, &value, &mut volume),
                 // The only remaining key is `driver`.
                 _ => {
                     let driver = reader.text(&value).unwrap_or_default();
@@ -87,6 +88,15 @@ pub(crate) fn volumes(
         volumes.insert(name.to_owned(), volume);
     }
     volumes
+}
+
+fn read_extension(reader: &mut Reader<'_>, field: &Field<'_>, volume: &mut Volume) {
+    for (key, value) in reader.entries(field, keys::VOLUME_EXTENSION) {
+        match key {
+            "backup" => volume.backup = backups::policy(reader, &value),
+            _ => volume.mirror = reader.bytes(&value).map(|it| it.0),
+        }
+    }
 }
 
 /// Resolves the relative `device` of an `o: bind` volume against the project directory, as Compose does.

@@ -32,6 +32,7 @@ pub mod limits;
 pub mod liveness;
 pub mod log_attributes;
 mod log_pattern;
+pub mod mirror;
 pub mod model;
 pub mod needs;
 mod node_health;

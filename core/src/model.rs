@@ -19,6 +19,7 @@ mod floating;
 pub mod id;
 pub mod key;
 pub mod meta;
+mod mirror;
 pub mod network;
 pub mod node;
 pub mod payload;
@@ -70,6 +71,7 @@ pub use id::{
 };
 pub use key::{PublicKey, PublicKeyError};
 pub use meta::{Labels, Meta, Version};
+pub use mirror::{CopyReport, CopyState, Generation, Handover, Mirror, MirrorCopy, MirrorPhase};
 pub use network::{
     AddressPools, Addresses, Attachment, DEFAULT_BRIDGE, ENABLE_ICC, ENCRYPTED, EndpointMode, INGRESS,
     MTU_OPTION, MacAddress, Network, NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, QuarantinedRange,

@@ -148,6 +148,12 @@ impl<'a> Needs<'a> {
         in_registry: &BTreeSet<String>,
     ) -> BTreeMap<String, Need> {
         let mut needs = self.held(present);
+        for digest in crate::mirror::placement::standby_images(self.view, node)
+            .keys()
+            .filter(|it| present.contains(*it))
+        {
+            add(&mut needs, digest, Need::new(false, "the standby of a mirror"));
+        }
         for spec in self.specs_on(node) {
             let is_kept = |digest: &str| {
                 present.contains(digest) && (spec.node().is_some() || !in_registry.contains(digest))
@@ -171,6 +177,13 @@ impl<'a> Needs<'a> {
             }
         }
         for name in present {
+            if crate::mirror::of(self.view, name).is_some_and(|it| it.primary.node == node.id) {
+                add(
+                    &mut needs,
+                    name,
+                    Need::new(true, "its mirror, which `shoal volume rm` on a manager removes"),
+                );
+            }
             if self
                 .view
                 .cluster_volume(name)

@@ -5,6 +5,7 @@
 
 mod credentials;
 mod data;
+mod mirrors;
 mod nodes;
 mod redaction;
 mod services;
@@ -82,6 +83,7 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
         ));
     }
     problems.extend(data::all(view));
+    problems.extend(mirrors::all(view));
     problems.extend(credentials::all(view, seen));
     let receivers = view.cluster().into_iter().flat_map(|it| &it.status.alerts);
     problems.extend(

@@ -21,6 +21,7 @@ mod floating;
 mod hook;
 mod implicit;
 mod manager;
+mod mirror;
 mod network;
 mod node;
 mod pause;
@@ -45,6 +46,7 @@ mod volumes;
 
 use crate::{
     allocator::TableProgress,
+    mirror::placement::Probes,
     model::{
         Availability, Cluster, ClusterSpec, IdGen, Labels, ManagerStatus, NetworkId, NetworkSpec, Node,
         NodeId, NodeSpec, PayloadContent, PayloadId, PayloadKind, PayloadSpec, Role, ServiceId, ServiceSpec,
@@ -64,6 +66,7 @@ pub use cluster_backup::{BackupReport, on_hold};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use floating::AddressChange;
 pub use hook::HookRun;
+pub use mirror::{MirrorChange, MirrorSync};
 pub use pause::UpdateTarget;
 pub use routing::RoutingChange;
 use service::ServiceUpdate;
@@ -238,6 +241,17 @@ pub enum Request {
         change: AlertChange,
     },
     ChangeVolumes(VolumeChange),
+    ChangeMirror {
+        name: String,
+        change: MirrorChange,
+        probes: Probes,
+    },
+    /// A deploy, with the sizes of the mirrors that its file declares.
+    WithMirrors {
+        request: Box<Request>,
+        sizes: std::collections::BTreeMap<String, u64>,
+        probes: Probes,
+    },
     ChangeRouting(RoutingChange),
     ChangeAutomation(AutomationChange),
     /// A request that a node makes with its node certificate. It is limited to that node's standalone
@@ -503,6 +517,14 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::ChangeAlert { name, change } => alert::change(tx, name, change),
         Request::ChangeBackupStore(change) => backup_store::change(tx, change),
         Request::ChangeVolumes(change) => volume_record::change(tx, change),
+        Request::ChangeMirror { name, change, probes } => {
+            mirror::change(tx, name, change, probes).map(|()| Response::Done)
+        }
+        Request::WithMirrors {
+            request,
+            sizes,
+            probes,
+        } => mirror::deploy(tx, request, sizes, probes),
         Request::ChangeRouting(change) => routing::change(tx, change),
         Request::ChangeAutomation(change) => automation::change(tx, change),
         Request::AsNode { node, request } => as_node::write(tx, node, request),

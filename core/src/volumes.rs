@@ -82,7 +82,7 @@ pub(crate) fn has_data(view: &StoreView, spec: &ContainerSpec) -> bool {
 /// Returns the names of a container's local volumes and bind sources, with templates unexpanded.
 ///
 /// A volume whose options mount a file system, such as an NFS share, is left out.
-fn raw_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
+pub(crate) fn raw_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Volume {
             name: Some(name),
@@ -194,7 +194,11 @@ fn existing_location(
     slot: &Slot,
     spec: &TaskSpec,
 ) -> Option<DataLocation> {
-    recorded_location(view, service, slot, spec).or_else(|| project_dir_location(view, spec))
+    let mirrored = crate::mirror::placement::mounted(view, &spec.container)
+        .find_map(|(name, it)| Some(DataLocation::at(view.node(&it.primary.node)?, name.clone())));
+    mirrored
+        .or_else(|| recorded_location(view, service, slot, spec))
+        .or_else(|| project_dir_location(view, spec))
 }
 
 /// Returns the replica's recorded location, unless the node or the data has been removed.
@@ -254,7 +258,7 @@ fn successor<'a>(view: &'a StoreView, node: &Node, name: &str) -> Option<&'a Arc
         .find(|other| other.status.state != NodeState::Down && is_same(other) && has(view, other, name))
 }
 
-fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
+pub(crate) fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
     let constraints = constraint::parse_all(&spec.placement.constraints);
     constraints.iter().all(|constraint| constraint.matches(node))
 }

@@ -33,7 +33,10 @@ const MAX_HOLDERS: usize = 8;
 /// Returns a task for which the node needs the image, which entitles the node to read it. A task that the
 /// node requested itself does not count.
 pub(crate) fn task_needing(view: &StoreView, node: &NodeId, image: &str) -> Option<TaskId> {
-    let mut tasks = view.tasks_on_node(node).chain(incoming_tasks(view, node));
+    let mut tasks = view
+        .tasks_on_node(node)
+        .chain(incoming_tasks(view, node))
+        .chain(shoal_core::mirror::placement::standby_tasks(view, node));
     let task = tasks
         .find(|task| is_current(task) && !is_node_scoped(view, task) && task_uses_image(view, task, image))?;
     Some(task.id.clone())

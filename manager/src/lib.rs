@@ -23,6 +23,7 @@ mod joining;
 mod leader_tasks;
 pub mod manager;
 mod membership;
+mod mirrors;
 mod node_events;
 pub mod problems;
 pub mod recover;

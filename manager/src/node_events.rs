@@ -1,4 +1,4 @@
-//! Notifies consumers when a manager's node or the cluster object changes.
+//! Notifies consumers when a manager's node, a mirror or the cluster object changes.
 //!
 //! Used by the transport, the membership reconciler and sessions. It yields the whole state rather than
 //! individual events, so no change can be missed.
@@ -48,6 +48,7 @@ fn concerns_managers(event: &Event) -> bool {
         .chain([&event.object])
         .any(|object| match object {
             Object::Node(node) => node.spec.role == Role::Manager || node.manager.is_some(),
+            Object::ClusterVolume(volume) => volume.mirror.is_some(),
             other => matches!(other, Object::Cluster(_)),
         })
 }

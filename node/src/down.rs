@@ -18,6 +18,7 @@ use std::time::Duration;
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 /// Number of containers that are stopped concurrently.
 const STOP_CONCURRENCY: usize = 16;
+const MIRROR_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A failure that left part of the node in place.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +37,8 @@ pub enum DownError {
     },
     #[error("removing this node's container network")]
     Network(#[from] shoal_overlay_net::OpenError),
+    #[error("stopping the mirrors")]
+    Mirrors(#[source] std::io::Error),
     #[error("stopping shoal-docker")]
     Docker(#[source] std::io::Error),
     #[error("removing the volumes")]
@@ -86,6 +89,22 @@ pub(crate) async fn remove_containers(runtime: &Runtime) -> Result<(), DownError
 }
 
 async fn remove_with_hooks(runtime: &Runtime, hooks: &StopHooks) -> Result<(), DownError> {
+    // Without an agent, a mirror that loses its standby stays suspended, and its containers could never exit.
+    let mut removal = Box::pin(remove_in_order(runtime, hooks));
+    let result = loop {
+        match tokio::time::timeout(MIRROR_CHECK_INTERVAL, &mut removal).await {
+            Ok(result) => break result,
+            Err(_elapsed) => drop(Box::pin(shoal_worker::stop_mirrors(runtime, false)).await),
+        }
+    };
+    result.and(
+        Box::pin(shoal_worker::stop_mirrors(runtime, true))
+            .await
+            .map_err(DownError::Mirrors),
+    )
+}
+
+async fn remove_in_order(runtime: &Runtime, hooks: &StopHooks) -> Result<(), DownError> {
     let mut failures = Vec::new();
     for group in stop_order::groups(runtime.list().await?) {
         let removals = stream::iter(group).map(|status| stop_and_remove(runtime, hooks, status));

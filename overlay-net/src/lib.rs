@@ -13,6 +13,7 @@ mod engine;
 mod error_chain;
 pub mod floating;
 pub mod message;
+pub mod mirror_link;
 pub mod namespace;
 mod net;
 pub mod netlink;

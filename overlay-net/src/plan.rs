@@ -16,6 +16,7 @@ mod from_host;
 mod host;
 mod links;
 pub(crate) mod mesh;
+pub(crate) mod mirrors;
 pub(crate) mod overlap;
 mod router;
 mod ruleset;

@@ -44,6 +44,10 @@ pub(crate) enum LedgerError {
         noun(name)
     )]
     Unmounted { name: String, point: String },
+    #[error(
+        "volume {name} is a mirror that this node does not serve at the moment; see `shoal volume ls --cluster`"
+    )]
+    Closed { name: String },
     #[error("cannot use the node's record of its data")]
     Io(#[from] io::Error),
 }
@@ -76,6 +80,12 @@ impl DataLedger {
             ledger.verify(&location, expected.as_ref())
         })
         .await
+    }
+
+    /// Like `verify`, but also for a volume that is closed for its conversion to a mirror.
+    pub(crate) async fn verify_files(&self, name: &str) -> Result<(), LedgerError> {
+        let location = self.locate(name).await;
+        self.run(move |ledger| ledger.verify_files(&location, None)).await
     }
 
     /// Returns whether the path is in a data folder that is missing. Blocks.

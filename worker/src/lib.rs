@@ -25,6 +25,7 @@ mod image_server;
 mod ledger;
 pub mod local;
 pub mod membership;
+mod mirrors;
 pub mod name;
 mod needs;
 pub mod network;
@@ -57,5 +58,6 @@ mod worker;
 
 pub use image_gc::ImageLimits;
 pub use image_server::ImageServer;
+pub use mirrors::stop_mirrors;
 pub use session::Contact;
 pub use worker::{NodeIdentity, Worker, WorkerConfig, WorkerError};

@@ -8,6 +8,7 @@ mod build_spec;
 mod building;
 mod containers;
 mod context;
+mod current_worker;
 mod data;
 mod details;
 mod disk_usage;
@@ -34,9 +35,8 @@ pub(crate) use images::read_blob;
 pub use view::{NodeFacts, WorkerView};
 pub(crate) use volumes::is_anonymous;
 
-use crate::board::Board;
 use crate::events::{EventStream, NodeEvents};
-use crate::streams::{TaskStreams, direct};
+use crate::streams::direct;
 use context::ContextKeyCache;
 use futures::stream::BoxStream;
 use shoal_agent_runtime::Runtime;
@@ -73,33 +73,6 @@ impl LocalService {
             is_member: Arc::new(|| true),
             contexts: Arc::default(),
             events,
-        }
-    }
-
-    fn board(&self) -> Option<Arc<Board>> {
-        self.worker
-            .borrow()
-            .as_ref()
-            .map(|worker| Arc::clone(&worker.board))
-    }
-
-    /// Waits until the worker has stopped. Returns immediately if there is none.
-    pub(crate) async fn worker_stopped(&self) {
-        let contact = self.worker.borrow().as_ref().map(|worker| worker.contact.clone());
-        if let Some(mut contact) = contact {
-            while contact.changed().await.is_ok() {}
-        }
-    }
-
-    fn task_streams(&self) -> TaskStreams {
-        TaskStreams {
-            board: self.board().unwrap_or_default(),
-            clients: self
-                .worker
-                .borrow()
-                .as_ref()
-                .map(|worker| Arc::clone(&worker.clients)),
-            runtime: self.runtime.clone(),
         }
     }
 }
@@ -149,6 +122,14 @@ impl Local for LocalService {
     async fn sample_load(&self, request: Request<v1::LoadQuery>) -> RpcResult<v1::LoadSample> {
         Ok(Response::new(
             self.read_load(request.into_inner().try_into()?).await.into(),
+        ))
+    }
+
+    async fn probe_mirror(&self, request: Request<v1::ProbeMirrorRequest>) -> RpcResult<v1::MirrorProbe> {
+        Ok(Response::new(
+            crate::mirrors::probe(&self.runtime, request.into_inner().names)
+                .await
+                .into(),
         ))
     }
 

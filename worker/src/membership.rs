@@ -22,6 +22,8 @@ pub enum Membership {
         /// Whether the proxy runs for the dashboard, even if there are no routes.
         serves_dashboard: bool,
         addresses: Vec<v1::NodeAddress>,
+        /// The versions of the mirrors that list this node.
+        mirrors: std::collections::BTreeMap<String, u64>,
     },
     Removed {
         reason: String,
@@ -64,6 +66,7 @@ impl TryFrom<v1::Membership> for Membership {
             managers,
             serves_dashboard: message.serves_dashboard,
             addresses: message.addresses,
+            mirrors: message.mirrors,
         })
     }
 }
@@ -111,6 +114,7 @@ mod tests {
             role,
             managers: Vec::new(),
             serves_dashboard: false,
+            mirrors: [].into(),
             addresses: Vec::new(),
         };
         let mut known = Membership::Unknown;

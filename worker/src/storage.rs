@@ -19,6 +19,7 @@ use crate::worker::{WorkerConfig, WorkerError};
 use futures::future::BoxFuture;
 use shoal_agent_runtime::Runtime;
 use shoal_core::model::{NodeDescription, NodeProblem};
+use shoal_images::image::{Digest, Progress, Reference};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -65,6 +66,34 @@ impl Storage {
             image_server: ImageServer::new(runtime.images().clone(), config.peers.clone()),
             project_files: ProjectFiles::new(runtime.images().clone(), fetcher, config.facts.role.clone()),
         })
+    }
+
+    /// Fetches images, given by digest, before a task needs them.
+    pub(crate) async fn fetch_images(
+        &self,
+        runtime: &Runtime,
+        images: std::collections::BTreeMap<String, String>,
+    ) -> Result<(), String> {
+        let progress = Progress::none();
+        for (digest, image) in images {
+            let failed = |error: &dyn std::error::Error| {
+                format!("cannot fetch image {image}: {}", shoal_core::error_chain(error))
+            };
+            if shoal_core::model::is_project_image(&image) {
+                self.project_files.fetch(&image, &progress).await?;
+                continue;
+            }
+            let digest: Digest = digest.parse().map_err(|it| failed(&it))?;
+            let pinned = image
+                .parse::<Reference>()
+                .map_err(|it| failed(&it))?
+                .with_digest(digest.clone());
+            self.image_fetcher
+                .fetch(runtime.images(), (&pinned, &digest), &progress)
+                .await
+                .map_err(|it| failed(&it))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn maintain(

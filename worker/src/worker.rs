@@ -116,6 +116,7 @@ pub struct Worker {
     leaving: watch::Sender<LeaveState>,
     session: JoinHandle<()>,
     supervisor: JoinHandle<()>,
+    mirroring: AbortOnDropHandle<()>,
     _background: [AbortOnDropHandle<()>; 4],
 }
 
@@ -147,11 +148,22 @@ impl Worker {
     ) -> Result<Self, WorkerError> {
         let (disk, stored) = open_disk(config.state_dir.clone()).await?;
         crash::reached("worker.open.1-disk-read");
+        let (membership, member) = watch::channel(Membership::default());
+        let mirrors = Arc::new(crate::mirrors::MirrorContext {
+            node: config.node.clone(),
+            runtime: runtime.clone(),
+            dial: Arc::clone(&dial),
+            data_program: config.facts.data_program.clone(),
+            membership: member.clone(),
+            storage: std::sync::OnceLock::new(),
+        });
+        let mirroring = AbortOnDropHandle::new(tokio::spawn(crate::mirrors::supervise(Arc::clone(&mirrors))));
         if stored.follows_older_release {
             crate::ledger::DataLedger::new(&runtime).catch_up().await;
         }
         let description = watch::Sender::new(describe(&runtime, &config).await?);
         let storage = Storage::open(&config, &runtime, &dial, &description).await?;
+        mirrors.storage.get_or_init(|| storage.clone());
         let node_runtime = Arc::new(node_runtime(&config, &runtime, &dial, &storage));
         let found = node_runtime.list().await.map_err(WorkerError::containers)?;
         crash::reached("worker.open.2-containers-listed");
@@ -165,7 +177,6 @@ impl Worker {
         let (ports, describing) = describe_changes(&runtime, &network, disk_state, &description);
         let (link, linked) = watch::channel(Connectivity::Lost);
         let (contact, contacted) = watch::channel(Contact::Lost("it has only just started".to_owned()));
-        let (membership, member) = watch::channel(Membership::default());
         let (leaving, (messages, inbox)) = (watch::Sender::default(), mpsc::channel(SUPERVISOR_QUEUE));
         let supervisor = Supervisor::new(SupervisorConfig {
             runtime: node_runtime,
@@ -224,6 +235,7 @@ impl Worker {
                 config.state_dir.join("cloned"),
             )),
             supervisor: tokio::spawn(supervisor.run(inbox)),
+            mirroring,
             _background: [
                 describing,
                 proxying,
@@ -268,6 +280,7 @@ impl Worker {
         self.supervisor.abort();
         // The join error only says that the task was aborted.
         drop((&mut self.supervisor).await);
+        self.mirroring.abort();
         let result = containers.await;
         self.leaving.send_replace(LeaveState::Goodbye);
         if timeout(GOODBYE_TIMEOUT, &mut self.session).await.is_err() {

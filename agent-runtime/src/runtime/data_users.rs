@@ -93,6 +93,21 @@ impl Runtime {
         Ok(specs.map(|spec| spec.mounts).collect())
     }
 
+    /// Freezes or thaws a container without waiting, since its processes may be waiting for a disk.
+    ///
+    /// # Errors
+    /// Fails if the container has no cgroup.
+    pub fn set_frozen(&self, id: &ContainerId, is_frozen: bool) -> io::Result<()> {
+        let cgroup = self.cgroup(id);
+        if !is_frozen {
+            return freezer::thaw(&cgroup);
+        }
+        std::fs::write(
+            freezer::required_control_file(&cgroup)?,
+            if cgroup.v2 { "1" } else { "FROZEN" },
+        )
+    }
+
     /// Freezes a running container for at most `limit`.
     ///
     /// # Errors

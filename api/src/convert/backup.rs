@@ -201,6 +201,7 @@ wire_struct!(ClusterVolume <=> v1::ClusterVolume {
     stale,
     owner,
     ended_policy,
+    mirror,
 });
 
 wire_struct!(VolumeReplica <=> v1::VolumeReplica {

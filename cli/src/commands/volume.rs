@@ -9,6 +9,7 @@ mod import;
 mod inspect;
 mod locate;
 mod ls;
+pub(crate) mod mirror;
 mod missing;
 pub(crate) mod operations;
 mod prune;

@@ -56,6 +56,8 @@ const VOLUME_COLUMNS: &[Column] = &[
     Column::hidden("LastBackup", "LAST BACKUP"),
     Column::hidden("Policy", "POLICY"),
     Column::hidden("DataID", "DATA ID"),
+    Column::new("Standby", "STANDBY"),
+    Column::new("Mirror", "MIRROR"),
 ];
 
 pub(crate) fn store_listing(stores: &[BackupStore]) -> Listing {
@@ -190,6 +192,24 @@ pub(crate) fn volume_listing(volumes: Vec<v1::VolumeSummary>, now: WallTime) -> 
                 .into(),
             policy.as_ref().map(describe_policy).unwrap_or_default().into(),
             volume.data.into(),
+            volume
+                .mirror
+                .as_ref()
+                .map(|it| it.standby.clone())
+                .unwrap_or_default()
+                .into(),
+            volume
+                .mirror
+                .map(|it| {
+                    format!(
+                        "{}; {}% of {}",
+                        it.status,
+                        it.used_percent,
+                        shoal_core::model::Bytes(it.size)
+                    )
+                })
+                .unwrap_or_default()
+                .into(),
         ]);
     }
     Ok(listing)

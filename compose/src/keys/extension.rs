@@ -8,6 +8,8 @@ pub(crate) const EXTENSION: &str = "x-shoal";
 /// At the top level, and of a volume.
 pub(crate) const DATA_EXTENSION: Keys = &[("backup", Supported)];
 
+pub(crate) const VOLUME_EXTENSION: Keys = &[("backup", Supported), ("mirror", Supported)];
+
 pub(crate) const TARGET: Keys = &[
     ("context", Supported),
     ("env_file", Supported),

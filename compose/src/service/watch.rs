@@ -82,7 +82,8 @@ fn rule(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> WatchR
             "include" => rule.include = reader.texts(&value),
             "initial_sync" => rule.initial_sync = reader.boolean(&value).unwrap_or_default(),
             "path" => {
-                rule.path = paths::absolute(&reader.text(&value).unwrap_or_default(), scope.project_dir, home)
+                rule.path =
+                    paths::absolute(&reader.text(&value).unwrap_or_default(), scope.project_dir, home);
             }
             // The only remaining key is `target`.
             _ => rule.target = reader.text(&value).unwrap_or_default(),

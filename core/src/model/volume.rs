@@ -26,6 +26,8 @@ pub struct ClusterVolume {
     /// The stack's policy that last applied to the volume, if none does now. An operator may deploy it again.
     #[serde(default)]
     pub ended_policy: Option<BackupPolicy>,
+    #[serde(default)]
+    pub mirror: Option<super::Mirror>,
 }
 
 /// The volume on one node. It keeps its number and its repository when it moves.

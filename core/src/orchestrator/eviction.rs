@@ -59,7 +59,9 @@ pub(crate) fn eviction_reason(view: &StoreView, task: &Task) -> Option<Eviction>
     let is_standalone = service.is_some_and(|service| service.spec.own.is_some());
     let node = match task_node(view, task) {
         TaskNode::Gone => return Some(Eviction::NodeRemoved),
-        TaskNode::Down(_) if is_standalone => return None,
+        TaskNode::Down(_) if is_standalone || crate::mirror::placement::awaits_failover(view, task) => {
+            return None;
+        }
         TaskNode::Up(_) if is_standalone && task.network_container.is_none() => return None,
         TaskNode::Down(_) => return Some(Eviction::NodeDown),
         TaskNode::Up(node) => node,

@@ -242,11 +242,7 @@ impl DirtySet {
                 self.touch(view, &touched, scheduler, ChangeSource::Other);
             }
             Object::Node(node) => {
-                let old = match &event.old {
-                    Some(Object::Node(old)) => Some(old),
-                    _ => None,
-                };
-                if old.is_none_or(|old| affects_planning(old, node)) {
+                if !matches!(&event.old, Some(Object::Node(old)) if !affects_planning(old, node)) {
                     self.nodes.insert(node.id.clone());
                 }
             }
@@ -276,7 +272,11 @@ impl DirtySet {
             Object::Network(network) => {
                 self.networks.insert(network.id.clone());
             }
-            Object::ClusterVolume(_) => scheduler.service_changed(),
+            Object::ClusterVolume(volume) => {
+                let copies = volume.mirror.iter().flat_map(|it| it.copies());
+                self.nodes.extend(copies.map(|it| it.node.clone()));
+                scheduler.service_changed();
+            }
             Object::VolumeOperation(operation) => {
                 let held = matches!(&event.old, Some(Object::VolumeOperation(old)) if old.holds_tasks());
                 if held != operation.holds_tasks() {

@@ -33,7 +33,7 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
     }
     for node in view.nodes().filter(|it| it.status.state == NodeState::Ready) {
         let records = node.description.iter().flat_map(|it| &it.data);
-        problems.extend(records.filter(|(_, record)| record.missing).map(|(name, _)| {
+        problems.extend(records.filter(|(name, record)| record.missing && crate::mirror::of(view, name).is_none()).map(|(name, _)| {
             let step = "mount its disk, restore it with `shoal volume restore`, or give it up with `shoal volume forget`";
             Subject::Volume(name.clone()).has("data-missing", format!("node {} cannot find it", node.name()), step)
         }));

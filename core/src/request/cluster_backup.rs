@@ -90,8 +90,12 @@ pub(super) fn resume(tx: &mut Transaction<'_>) -> PlanResult<Response> {
 /// and stacks can be removed, so that they never start.
 pub(super) fn check_hold(view: &StoreView, request: &Request) -> PlanResult<()> {
     match request {
-        Request::AsNode { request, .. } | Request::AsUser { request, .. } => check_hold(view, request),
+        Request::AsNode { request, .. }
+        | Request::AsUser { request, .. }
+        | Request::WithMirrors { request, .. } => check_hold(view, request),
         Request::CreateService { .. }
+        | Request::RunService { .. }
+        | Request::ChangeMirror { .. }
         | Request::UpdateService { .. }
         | Request::RollbackService { .. }
         | Request::RestorePreviousSpec { .. }

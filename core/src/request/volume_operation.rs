@@ -5,7 +5,7 @@ mod progress;
 mod transfer;
 
 pub use progress::OperationProgress;
-pub(super) use progress::{advance, cancel};
+pub(super) use progress::{abandon, advance, cancel, redirect_tasks};
 pub use transfer::RestoredVolume;
 
 use super::{
@@ -139,6 +139,7 @@ pub(super) fn start(
         error: String::new(),
         staged: kind.installs(),
     };
+    super::mirror::check_operation(view, &operation)?;
     data::prepare(tx, &mut operation)?;
     progress::preempt(tx, &operation);
     check_conflicts(&tx.view, &operation)?;

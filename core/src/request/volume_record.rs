@@ -296,6 +296,12 @@ fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
             Rejection::new(RejectionCode::NotFound, message).with_hint("see `shoal volume ls --cluster`")
         );
     };
+    if crate::mirror::of(view, name).is_some() {
+        return Err(
+            Rejection::new(RejectionCode::InUse, format!("volume {name} has a mirror"))
+                .with_hint("see `shoal volume recover`, or remove it with `shoal volume rm`"),
+        );
+    }
     let exists = |replica: &VolumeReplica| {
         is_busy(view, name, &replica.node)
             || view
@@ -313,7 +319,13 @@ fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
     edit(tx, name, |volume| {
         volume.replicas.retain(|_, replica| exists(replica));
         if volume.replicas.is_empty() {
-            (volume.policy, volume.ended_policy, volume.hooks, volume.owner) = Default::default();
+            (
+                volume.policy,
+                volume.ended_policy,
+                volume.hooks,
+                volume.owner,
+                volume.mirror,
+            ) = Default::default();
         }
     });
     Ok(())

@@ -55,6 +55,7 @@ pub const DATA_IDENTITIES: u32 = 18;
 pub(crate) const SINGLE_FAMILY_PORTS: u32 = 18;
 /// Floating addresses, hooks, and the options of routes.
 pub const SITES: u32 = 18;
+pub const MIRRORS: u32 = 18;
 
 /// Node conditions and alerts.
 pub(crate) const HEALTH: u32 = 18;

@@ -185,6 +185,8 @@ fn most_overdue(
     let is_present = |name: &str| {
         view.node(node)
             .is_some_and(|node| !identity::is_missing(node, name))
+            && crate::mirror::of(view, name)
+                .is_none_or(|it| crate::mirror::placement::is_usable(view, name, it))
     };
     let due = policies
         .iter()

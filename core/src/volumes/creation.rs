@@ -3,6 +3,7 @@
 use super::{backups, has, holds, identity, is_path, names, noun, raw_names, usage};
 use crate::{
     host_paths,
+    mirror::placement::wait_reason,
     model::{ContainerSpec, Node, Service, Slot, Task},
     rejection::{Rejection, RejectionCode},
     store::StoreView,
@@ -12,6 +13,9 @@ use crate::{
 pub(crate) fn obstacle(view: &StoreView, task: &Task, node: &Node) -> Option<String> {
     let service = view.service(&task.service).filter(|it| it.spec.own.is_none())?;
     let spec = &view.revision(&task.revision_key())?.task;
+    if let Some(reason) = wait_reason(view, &spec.container, Some(&node.id)) {
+        return Some(reason);
+    }
     let names = names(view, (&service.id, &task.slot), Some(&node.id), spec);
     names.iter().find_map(|name| match task.slot {
         Slot::Replica(_) => left_behind(view, (service, &task.slot), node, name),
@@ -21,6 +25,11 @@ pub(crate) fn obstacle(view: &StoreView, task: &Task, node: &Node) -> Option<Str
 
 /// Rejects a standalone container that would create a second volume beside a service's.
 pub(crate) fn check_container(view: &StoreView, spec: &ContainerSpec, node: &Node) -> Result<(), Rejection> {
+    if let Some(reason) = wait_reason(view, spec, Some(&node.id)) {
+        return Err(
+            Rejection::new(RejectionCode::Conflict, reason).with_hint("use `shoal service run`, or --node")
+        );
+    }
     for name in raw_names(spec).filter(|name| !is_path(name) && !has(view, node, name)) {
         let serves_replica = |other: &Node| {
             identity::record(other, name).is_some_and(|it| it.writers.values().any(|number| *number > 0))

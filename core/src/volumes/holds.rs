@@ -5,6 +5,7 @@
 
 use super::{DataLocation, identity, is_path, names, reports};
 use crate::{
+    mirror::{self, placement},
     model::{
         ClusterVolume, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec, VolumeOperation,
     },
@@ -20,7 +21,7 @@ pub(crate) fn is_held(view: &StoreView, owner: (&ServiceId, &Slot), node: &NodeI
 
 /// Returns whether an operation forbids the task to run on its node.
 pub(crate) fn is_task_held(view: &StoreView, task: &Task) -> bool {
-    holding(view).any(|operation| uses(view, operation, task))
+    holding(view).any(|operation| uses(view, operation, task)) || placement::evicts(view, task)
 }
 
 /// Returns whether every task that uses the operation's volumes has stopped.
@@ -53,6 +54,9 @@ pub(crate) fn wait_reason(view: &StoreView, task: &Task, locations: &[DataLocati
         return None;
     }
     let spec = &view.revision(&task.revision_key())?.task;
+    if let Some(reason) = placement::wait_reason(view, &spec.container, None) {
+        return Some(reason);
+    }
     let owner = (&task.service, &task.slot);
     let may_run_on = |node: &NodeId| locations.is_empty() || locations.iter().any(|it| it.node == *node);
     for operation in holding(view) {
@@ -94,10 +98,11 @@ pub(crate) fn wait_reason(view: &StoreView, task: &Task, locations: &[DataLocati
 /// Returns whether the node's copy of the volume has been superseded.
 pub(super) fn is_stale(view: &StoreView, node: &Node, name: &str) -> bool {
     let mut volumes = identity::enclosing(name).filter_map(|name| view.cluster_volume(name));
-    volumes.any(|volume| {
-        let mut copies = volume.stale.iter();
-        copies.any(|copy| copy.node == node.id || is_same_machine(view, volume, copy, node))
-    })
+    mirror::of(view, name).is_some_and(|it| it.primary.node != node.id)
+        || volumes.any(|volume| {
+            let mut copies = volume.stale.iter();
+            copies.any(|copy| copy.node == node.id || is_same_machine(view, volume, copy, node))
+        })
 }
 
 /// Returns whether the node's data merely has this name: no service has written to it, and it is no recorded replica.
@@ -137,7 +142,7 @@ pub fn is_lost(view: &StoreView, node: &NodeId) -> bool {
 }
 
 /// Describes a replica that has a backup and whose node is lost. A task must not start empty in its place.
-pub(super) fn describe_loss(view: &StoreView, volume: &ClusterVolume) -> Option<String> {
+pub(crate) fn describe_loss(view: &StoreView, volume: &ClusterVolume) -> Option<String> {
     let name = &volume.name;
     let is_gone = |node: &NodeId| {
         view.node(node)

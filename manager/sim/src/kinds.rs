@@ -68,6 +68,7 @@ kinds! {
     }
     excluded {
         Request::ImportContainers(_) | Request::ConvertCluster { .. } => "a run has one cluster, so no node can change clusters",
+        Request::ChangeMirror { .. } | Request::WithMirrors { .. } => "`mirrors` simulates their protocol against a model of DRBD",
         Request::ResumeCluster => "the simulator does not restore cluster backups",
         Request::ChangeVolumes(VolumeChange::Forget { .. }) => "it gives up data, which the checks would report as lost",
         Request::ChangeVolumes(VolumeChange::Configure { .. } | VolumeChange::MarkLate { .. } | VolumeChange::RemoveOperations(_))

@@ -45,10 +45,10 @@ use shoal_api::{
         dashboard_server::DashboardServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
         floating_addresses_server::FloatingAddressesServer, host_paths_server::HostPathsServer,
         images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
-        needs_server::NeedsServer, node_changes_server::NodeChangesServer, payloads_server::PayloadsServer,
-        problems_server::ProblemsServer, raft_server::RaftServer, routing_server::RoutingServer,
-        streams_server::StreamsServer, usage_server::UsageServer, users_server::UsersServer,
-        volumes_server::VolumesServer, watch_server::WatchServer,
+        mirrors_server::MirrorsServer, needs_server::NeedsServer, node_changes_server::NodeChangesServer,
+        payloads_server::PayloadsServer, problems_server::ProblemsServer, raft_server::RaftServer,
+        routing_server::RoutingServer, streams_server::StreamsServer, usage_server::UsageServer,
+        users_server::UsersServer, volumes_server::VolumesServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -94,9 +94,17 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let host_paths = HostPathsService::new(handle(), components.nodes.clone());
     let resolver = Arc::new(Resolver::new(deps.resolver, finder));
     let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
+    let mirrors = crate::mirrors::MirrorRunner {
+        handle: handle(),
+        nodes: components.nodes.clone(),
+    };
+    tokio::spawn(components.streams_shutdown.clone().run_until_cancelled_owned(
+        crate::leader_tasks::supervise(&components.handle, mirrors.clone()),
+    ));
     let volumes = VolumesService::new(
         handle(),
         components.volumes.clone(),
+        mirrors,
         facts.node.clone(),
         Arc::clone(&deps.backups.store_lock),
     );
@@ -151,6 +159,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
             handle(),
             components.nodes.clone()
         ))))
+        .add_service(bounded!(MirrorsServer::new(volumes.clone())))
         .add_service(bounded!(NeedsServer::new(needs)))
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))

@@ -332,6 +332,7 @@ impl Session {
         let same = |last: &Membership| {
             (last.role, &last.managers, last.serves_dashboard, &last.addresses)
                 == (now.role, &now.managers, now.serves_dashboard, &now.addresses)
+                && last.mirrors == now.mirrors
         };
         if !self.last_membership.as_ref().is_some_and(same) {
             self.last_membership = Some(now.clone());

@@ -1,6 +1,7 @@
 //! The `Volumes` service: lists the cluster's volumes, and starts and follows operations on them.
 
 mod list;
+mod mirrors;
 mod restore;
 
 use super::{control::write::parse_request_id, refusal_status, write_error_status};
@@ -42,6 +43,7 @@ const AWAIT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct VolumesService {
     pub(super) handle: DriverHandle,
     pub(super) runner: VolumeRunner,
+    mirrors: crate::mirrors::MirrorRunner,
     /// This manager's node, which opens repositories for it.
     pub(super) node: NodeId,
     /// Held while a job uses the cluster's own repository.
@@ -52,12 +54,14 @@ impl VolumesService {
     pub(crate) fn new(
         handle: DriverHandle,
         runner: VolumeRunner,
+        mirrors: crate::mirrors::MirrorRunner,
         node: NodeId,
         cluster_lock: Arc<Mutex<()>>,
     ) -> Self {
         Self {
             handle,
             runner,
+            mirrors,
             node,
             cluster_lock,
         }
@@ -301,9 +305,20 @@ impl Volumes for VolumesService {
         request: Request<v1::RecoverVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
         let (request, mut response) = (request.into_inner(), v1::StartedOperations::default());
-        for group in
-            backups::lost_groups(&self.handle.view(), request.node.as_deref()).map_err(refusal_status)?
-        {
+        let kept = self.recover_mirrors(&request, &mut response).await?;
+        // A node whose mirror is broken need not be down.
+        let groups = backups::lost_groups(&self.handle.view(), request.node.as_deref()).or_else(|it| {
+            if kept.is_empty() {
+                Err(refusal_status(it))
+            } else {
+                Ok(Vec::new())
+            }
+        })?;
+        for mut group in groups {
+            group.volumes.retain(|name, _| !kept.contains(name));
+            if group.volumes.is_empty() {
+                continue;
+            }
             let result = self.recover(&group, &request, &mut response.warnings).await;
             record(&mut response, (group.volumes.keys(), &group.hostname), result)?;
         }
@@ -320,22 +335,33 @@ impl Volumes for VolumesService {
             to,
             request_id,
         } = request.into_inner();
-        let Some(node) = from.as_deref().filter(|_| names.is_empty()) else {
-            return self
-                .start(
-                    OperationRequest::Move {
-                        names: names.into_iter().collect(),
-                        from,
-                        to,
-                        empties_node: false,
-                    },
-                    &request_id,
-                )
-                .await;
-        };
         let (view, mut response) = (self.handle.view(), v1::StartedOperations::default());
+        let Some(node) = from.as_deref().filter(|_| names.is_empty()) else {
+            let mut names = names.into_iter().collect();
+            self.move_mirrors(&mut names, to.as_ref(), &mut response).await?;
+            if response.mirrors.is_empty() || !names.is_empty() {
+                response.ids.push(
+                    self.start_part(
+                        OperationRequest::Move {
+                            names,
+                            from,
+                            to,
+                            empties_node: false,
+                        },
+                        &request_id,
+                        "",
+                    )
+                    .await?,
+                );
+            }
+            return Ok(Response::new(response));
+        };
         let node = &resolve::node(&view, node).map_err(refusal_status)?.id;
-        for names in usage::moving_groups(&view, node) {
+        for mut names in usage::moving_groups(&view, node) {
+            self.move_mirrors(&mut names, to.as_ref(), &mut response).await?;
+            if names.is_empty() {
+                continue;
+            }
             let request = OperationRequest::Move {
                 names: names.clone(),
                 from: from.clone(),

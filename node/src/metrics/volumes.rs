@@ -5,6 +5,7 @@ use shoal_core::{model::BackupStatus, store::StoreView};
 use std::time::Duration;
 
 pub(super) fn add(page: &mut Page, view: &StoreView) {
+    add_mirrors(page, view);
     let replicas = view.cluster_volumes().flat_map(|volume| {
         let labels = |hostname: &str| vec![("volume", volume.name.clone()), ("node", hostname.to_owned())];
         volume
@@ -56,5 +57,28 @@ pub(super) fn add(page: &mut Page, view: &StoreView) {
         "shoal_volume_backup_check_failed",
         "Whether the last check of the repository failed",
         |status| Some(u8::from(!status.check_error.is_empty()).into()),
+    );
+}
+
+fn add_mirrors(page: &mut Page, view: &StoreView) {
+    let mut gauge = |name: &str, help: &str, value: fn(&shoal_core::model::Mirror) -> f64| {
+        page.gauges(
+            name,
+            help,
+            shoal_core::mirror::all(view).map(|(name, it)| (vec![("volume", name.clone())], value(it))),
+        );
+    };
+    gauge(
+        "shoal_volume_mirror_in_sync",
+        "Whether the standby has every write",
+        |it| u8::from(it.in_sync).into(),
+    );
+    gauge("shoal_volume_mirror_size_bytes", "Size of the mirror", |it| {
+        number(it.size)
+    });
+    gauge(
+        "shoal_volume_mirror_used_ratio",
+        "Used share of the mirror's space or inodes",
+        |it| f64::from(it.primary.report.used_percent) / 100.0,
     );
 }

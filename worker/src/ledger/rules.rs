@@ -58,6 +58,15 @@ impl Ledger {
 
     /// Fails unless the directory has the data that the cluster expects, or else the data that the node recorded.
     pub(super) fn verify(&self, at: &Location, expected: Option<&DataId>) -> Result<(), LedgerError> {
+        if crate::mirrors::is_closed(&self.volumes_dir, &at.name) {
+            return Err(LedgerError::Closed {
+                name: at.name.clone(),
+            });
+        }
+        self.verify_files(at, expected)
+    }
+
+    pub(super) fn verify_files(&self, at: &Location, expected: Option<&DataId>) -> Result<(), LedgerError> {
         let entry = self.entries.get(&at.name)?;
         if let Some(point) = entry.as_ref().and_then(|entry| self.unmounted(at, entry)) {
             let (name, point) = (at.name.clone(), point.clone());
@@ -193,7 +202,7 @@ impl Ledger {
         let dir = self.dir(at);
         match (self.verify(at, expected), adopt) {
             (Ok(()), _) => return Ok(false),
-            (Err(error @ LedgerError::Io(_)), _) => return Err(error),
+            (Err(error @ (LedgerError::Io(_) | LedgerError::Closed { .. })), _) => return Err(error),
             (Err(_), true) if expected.is_none() && !self.is_data(&at.name)? => {
                 self.release(&at.name, None)?;
             }

@@ -35,9 +35,10 @@ impl LocalService {
 
 fn to_status(error: &LedgerError) -> Status {
     let code = match error {
-        LedgerError::Missing { .. } | LedgerError::Replaced { .. } | LedgerError::Unmounted { .. } => {
-            ErrorCode::InUse
-        }
+        LedgerError::Missing { .. }
+        | LedgerError::Replaced { .. }
+        | LedgerError::Unmounted { .. }
+        | LedgerError::Closed { .. } => ErrorCode::InUse,
         LedgerError::Io(_) => ErrorCode::Internal,
     };
     error_status(code, error)

@@ -10,7 +10,7 @@ use cargo_metadata::{DependencyKind, Metadata};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The workspace crates that each crate may depend on.
-const ALLOWED: [(&str, &[&str]); 31] = [
+const ALLOWED: [(&str, &[&str]); 32] = [
     ("shoal-template", &[]),
     ("shoal-core", &["shoal-template"]),
     ("shoal-compose", &["shoal-core"]),
@@ -38,6 +38,7 @@ const ALLOWED: [(&str, &[&str]); 31] = [
             "shoal-builder",
             "shoal-core",
             "shoal-data-protocol",
+            "shoal-drbd",
             "shoal-http-protocol",
             "shoal-images",
             "shoal-overlay-net",
@@ -52,6 +53,7 @@ const ALLOWED: [(&str, &[&str]); 31] = [
         "shoal-builder",
         &["shoal-agent-runtime", "shoal-dockerfile", "shoal-images"],
     ),
+    ("shoal-drbd", &["shoal-core"]),
     ("shoal-overlay-net", &["shoal-wireguard"]),
     ("shoal-wireguard", &[]),
     ("shoal-data-protocol", &["shoal-core"]),

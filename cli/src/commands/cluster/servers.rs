@@ -123,6 +123,17 @@ impl Server {
         Ok(())
     }
 
+    /// Installs the programs for mirrors. A cluster works without them, so a failure is a warning.
+    pub(crate) async fn install_mirror_tools(&self) {
+        let script = "if modinfo drbd >/dev/null 2>&1 && ! command -v drbdadm; then export DEBIAN_FRONTEND=noninteractive; apt-get -qq update; apt-get -qqy --no-install-recommends --no-remove install drbd-utils; fi";
+        if self.run(script, &[]).await.is_err() {
+            crate::output::note_line(&format!(
+                "shoal: warning: {} cannot have mirrors until you install drbd-utils",
+                self.destination
+            ));
+        }
+    }
+
     /// Runs `install.sh`.
     pub(crate) async fn install(&self, args: &[&str]) -> Result<()> {
         self.run(include_str!("servers/install.sh"), args).await.map(drop)

@@ -142,6 +142,7 @@ pub(crate) async fn run(args: SetupArgs) -> Result<()> {
         all_of(join_all(bare.iter().map(|it| it.install(&["staged"]))).await)?;
     }
     all_of(join_all(servers.iter().map(Server::grant_socket)).await)?;
+    join_all(servers.iter().map(Server::install_mirror_tools)).await;
     let mut newcomers = newcomers.iter();
     let client = match existing.client {
         Some(client) => client,

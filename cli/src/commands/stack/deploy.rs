@@ -11,6 +11,7 @@ use super::{
     },
     project::{self, Policy, Seeds},
 };
+use crate::commands::volume::mirror;
 use crate::{
     commands::{
         node::list_nodes,
@@ -177,6 +178,7 @@ pub(super) async fn apply(
     let prune = args.prune || removes_orphans(&connection, &loaded, &spec.name).await?;
     let request = v1::DeployStackRequest {
         spec: Some(spec.into()),
+        mirrors: loaded.mirrors.clone(),
         prune,
         plan: args.plan,
         request_id: request_id(),
@@ -194,6 +196,11 @@ pub(super) async fn apply(
         .await
         .map_err(rpc_error)?
         .into_inner();
+    anyhow::ensure!(
+        response.changes.is_empty() || mirror::declared(&response).count() == loaded.mirrors.len(),
+        "the managers run an older release, which has left out the mirrors"
+    );
+    mirror::warn_of_undeclared(&connection, &loaded.own_volumes, &response).await;
     print(&binds)?;
     if has_routes && !args.plan {
         warn_of_bad_certificates(&connection, &response.changes).await;
@@ -331,6 +338,9 @@ pub(super) async fn report(
 ) -> Result<()> {
     print_warnings(&response.warnings);
     print(&describe(&response, plan))?;
+    if !plan && !wait.detach {
+        mirror::follow_deploy(connection, &response).await?;
+    }
     let remaining = response
         .changes
         .into_iter()

@@ -161,15 +161,8 @@ impl<'a> Import<'a> {
             no_resolve_image: true,
             ..Default::default()
         };
-        print(&deploy::describe(
-            connection
-                .control()
-                .deploy_stack(request)
-                .await
-                .map_err(rpc_error)?
-                .get_ref(),
-            true,
-        ))?;
+        let planned = connection.control().deploy_stack(request).await;
+        print(&deploy::describe(planned.map_err(rpc_error)?.get_ref(), true))?;
         let steps = labels
             .iter()
             .map(|(node, label)| format!("add the label {label} to node {node}"))
@@ -304,7 +297,6 @@ impl<'a> Import<'a> {
                         let request = v1::CreateNetworkRequest {
                             spec: Some(spec.into()),
                             request_id: request_id(),
-                            ..Default::default()
                         };
                         connection
                             .control()
@@ -348,7 +340,6 @@ impl<'a> Import<'a> {
                 .control()
                 .get_network(v1::GetNetworkRequest {
                     reference: name.clone(),
-                    ..Default::default()
                 })
                 .await
                 .is_ok()

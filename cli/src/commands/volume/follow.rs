@@ -33,6 +33,9 @@ pub(crate) async fn follow(client: &Client, started: v1::StartedOperations) -> R
     for result in results {
         failures.record(result);
     }
+    for (name, node) in &started.mirrors {
+        failures.record(super::mirror::follow_move(&client.connect().await?, name, node).await);
+    }
     for failure in started.failures {
         failures.add(anyhow!(one_line(&failure)));
     }

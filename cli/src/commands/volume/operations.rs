@@ -72,6 +72,9 @@ pub(crate) struct RecoverArgs {
     /// If only some of a task's volumes have a backup, restore those and start the others empty
     #[arg(long)]
     allow_empty: bool,
+    /// For a mirror that cannot fail over, continue with its other copy or restore a backup
+    #[arg(long = "use", value_parser = ["copy", "backup"])]
+    source: Option<String>,
     /// Restore the newest backups up to this time: a timestamp, a date, or a duration before now such as 2h
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
     at: Option<WallTime>,
@@ -149,6 +152,7 @@ pub(super) async fn recover(client: &Client, node: Option<String>, args: Recover
         node: args.lost,
         to: args.to.or(node),
         allow_empty: args.allow_empty,
+        use_copy: args.source.map(|it| it == "copy"),
         at: args.at.map(|time| time.0),
         mix_instants: args.mix_instants,
         request_id: request_id(),
@@ -172,6 +176,7 @@ pub(crate) async fn recover_all(client: &Client) -> Result<()> {
     let args = RecoverArgs {
         to: None,
         allow_empty: false,
+        source: None,
         at: None,
         mix_instants: false,
         detach: DetachArg { detach: false },
@@ -236,6 +241,7 @@ impl DetachArg {
         let mut started = started.map_err(rpc_error)?.into_inner();
         if self.detach {
             started.ids.clear();
+            started.mirrors.clear();
         }
         follow(client, started).await
     }

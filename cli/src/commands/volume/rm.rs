@@ -30,6 +30,9 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
             users.is_empty(),
             "volume {name:?} is in use by {users}; remove the containers first"
         );
+        if super::mirror::remove(&connection, name, client.node.as_deref()).await? {
+            return Ok(());
+        }
         let request = v1::VolumeRemoveRequest {
             name: name.to_owned(),
             force: args.force,

@@ -68,18 +68,26 @@ pub(crate) struct UpdateArgs {
     backup_rm: bool,
     #[command(flatten)]
     backup: BackupFlags,
+    #[command(flatten)]
+    mirror: super::mirror::MirrorFlags,
 }
 
 pub(super) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
-    if !args.backup_rm && args.backup.is_empty() {
+    let (mirror, has_backup) = (args.mirror.change(), args.backup_rm || !args.backup.is_empty());
+    if mirror.is_none() && !has_backup {
         return Err(usage("expected --backup-to or another setting to change"));
     }
     let connection = client.connect().await?;
-    let request = match args.backup_rm {
-        true => v1::SetVolumeSettingsRequest::default(),
-        false => args.backup.settings(&connection, &args.name).await?,
-    };
-    print_warnings(&save(&connection, &args.name, request).await?);
+    if has_backup {
+        let request = match args.backup_rm {
+            true => v1::SetVolumeSettingsRequest::default(),
+            false => args.backup.settings(&connection, &args.name).await?,
+        };
+        print_warnings(&save(&connection, &args.name, request).await?);
+    }
+    if let Some(change) = mirror {
+        super::mirror::apply(&connection, &args.name, change).await?;
+    }
     print(&format!("{}\n", args.name))
 }
 

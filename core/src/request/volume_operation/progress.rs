@@ -172,6 +172,19 @@ pub(in crate::request) fn cancel(tx: &mut Transaction<'_>, name: &str) -> PlanRe
     }
 }
 
+/// Ends the operations on a mirror's former primary. A restore there must not complete after the tasks have moved on.
+pub(in crate::request) fn abandon(tx: &mut Transaction<'_>, name: &str, node: &NodeId) {
+    for operation in tx
+        .base()
+        .volume_operations()
+        .filter(|it| !it.is_finished() && it.involves(name, node))
+    {
+        let mut operation = VolumeOperation::clone(operation);
+        fail(tx, &mut operation, "its mirror has changed its primary");
+        tx.put(operation);
+    }
+}
+
 /// Ends the operations on the volume that are waiting for a lost node, so that it can be restored elsewhere.
 pub(super) fn supersede(tx: &mut Transaction<'_>, name: &str) {
     let view = tx.base();
@@ -314,6 +327,7 @@ fn install(
         }
     });
     record_restore(tx, volume);
+    crate::request::mirror::supersede(tx, name, &target.id)?;
     let Some(source) = volume.source.as_ref().filter(|source| **source != target.id) else {
         return Ok(());
     };
@@ -374,7 +388,12 @@ fn record_restore(tx: &mut Transaction<'_>, volume: &OperationVolume) {
 }
 
 /// Changes the recorded location of the replicas that use the volume on `source`.
-fn redirect_tasks(tx: &mut Transaction<'_>, name: &str, source: &NodeId, target: &NodeId) {
+pub(in crate::request) fn redirect_tasks(
+    tx: &mut Transaction<'_>,
+    name: &str,
+    source: &NodeId,
+    target: &NodeId,
+) {
     let follows = |node: &VolumeNode| {
         node.node == *source && node.volumes.iter().any(|it| Path::new(it).starts_with(name))
     };

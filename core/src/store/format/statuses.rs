@@ -263,9 +263,11 @@ impl Format {
             stale: _,
             owner,
             ended_policy,
+            mirror,
         } = volume;
         self.since(ROLES, owner);
         self.since(DATA_IDENTITIES, ended_policy);
+        self.since(super::MIRRORS, mirror);
         for replica in replicas.values_mut() {
             let VolumeReplica {
                 node: _,

@@ -51,6 +51,7 @@ export function Volumes() {
         cell: (volume) => sizeOf(volume) && bytes(sizeOf(volume)),
       },
       { title: "Used by", kind: "text", minor: true, value: (volume) => volume.users?.join(" "), cell: users },
+{ title: "Mirror", kind: "text", minor: true, value: (volume) => volume.mirror?.status },
       statusColumn((volume) => backupStatus(volume.backup), "Backup"),
       ageColumn("Last backup", (volume) => volume.backup?.last?.time),
     ],
@@ -65,7 +66,7 @@ export function Volume({ name, tab: node }) {
     const replicas = volumes.filter((volume) => volume.name === name);
     const volume = replicas.find((replica) => replica.node === node) ?? replicas.at(0);
     if (!volume) return notFound("volume", name);
-    const { policy, backup } = volume;
+    const { policy, backup, mirror } = volume;
     const options = replicas.map((replica) => [replica.node ?? "", `On ${replica.hostname}`]);
     const chooser =
       replicas.length > 1 &&
@@ -74,6 +75,8 @@ export function Volume({ name, tab: node }) {
       Node: nodeLink(volume.node),
       Size: sizeOf(volume) && bytes(sizeOf(volume)),
       "Used by": users(volume),
+Mirror: mirror && `${mirror.status}; ${mirror.usedPercent ?? 0}% of ${bytes(mirror.size)} used`,
+Standby: mirror?.standby,
       Backup: badge(backupStatus(backup)),
       Store: policy?.store ?? backup?.store,
       Schedule: policy?.everyNs ? `Every ${duration(millis(policy.everyNs))}` : mono(cronText(policy?.cron)),

@@ -334,6 +334,11 @@ impl ControlService {
             spec,
             prune: message.prune,
         });
+        let runner = crate::mirrors::MirrorRunner {
+            handle: self.handle.clone(),
+            nodes: self.nodes.clone(),
+        };
+        let request = runner.declare(request, message.mirrors).await;
         let options = SurveyOptions {
             project_paths: message.project_paths,
             may_query_registries: !message.no_resolve_image,

@@ -35,6 +35,7 @@ pub(super) fn membership(view: &StoreView, node: &NodeId) -> Option<v1::Membersh
         managers,
         serves_dashboard: role == Role::Manager && dashboard_host(view).is_some(),
         addresses: crate::floating::of_node(view, view.node(node)?),
+        mirrors: crate::mirrors::of_node(view, node),
         position: Some(Position::of(view).into()),
     })
 }

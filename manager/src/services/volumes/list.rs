@@ -47,6 +47,7 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
             rows.insert((name, node.id.clone()), row);
         }
     }
+    add_mirrors(view, &mut rows);
     for volume in view.cluster_volumes() {
         for (number, replica) in &volume.replicas {
             let removed = || {
@@ -99,6 +100,23 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
         row.users.dedup();
     }
     rows
+}
+
+fn add_mirrors(view: &StoreView, rows: &mut BTreeMap<(String, NodeId), v1::VolumeSummary>) {
+    for (name, it) in shoal_core::mirror::all(view) {
+        let node = &it.primary.node;
+        let unreported = || {
+            summary(
+                name,
+                node,
+                shoal_core::mirror::status::host(view, node),
+                VolumeState::Missing,
+            )
+        };
+        rows.entry((name.clone(), node.clone()))
+            .or_insert_with(unreported)
+            .mirror = Some(crate::mirrors::summary(view, name, it));
+    }
 }
 
 fn summary(name: &str, node: &NodeId, hostname: &str, state: VolumeState) -> v1::VolumeSummary {

@@ -183,6 +183,13 @@ impl NodeData {
             }
             found => found?,
         };
+        let (dir, own) = (self.runtime.config().volumes_dir.clone(), name.to_owned());
+        if tokio::task::spawn_blocking(move || crate::mirrors::is_unmounted(&dir, &own)).await? {
+            return Err(crate::ledger::LedgerError::Closed {
+                name: name.to_owned(),
+            }
+            .into());
+        }
         description.labels = volume.labels;
         description.bound_dir = VolumeDriver::bound_dir(&volume.options).map(ToString::to_string);
         match description.bound_dir.clone() {

@@ -8,9 +8,7 @@ use shoal_agent_runtime::volumes::{DataPlace, Destination};
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, StaleReason};
 use shoal_core::volumes::{is_path, noun};
-use shoal_core::{error_chain, model::is_project_image};
 use shoal_data_protocol::{Command, DataProcess, Event, Job, Outcome};
-use shoal_images::image::{Digest, Progress, Reference};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -21,27 +19,11 @@ use tonic::Streaming;
 impl DataJob {
     /// Fetches images, given their references by digest.
     pub(super) async fn fetch_images(&self, images: BTreeMap<String, String>) -> JobResult<()> {
-        let (storage, progress) = (&self.worker.storage, Progress::none());
-        for (digest, image) in images {
-            if is_project_image(&image) {
-                storage
-                    .project_files
-                    .fetch(&image, &progress)
-                    .await
-                    .map_err(JobFailure)?;
-                continue;
-            }
-            let digest: Digest = digest.parse()?;
-            let pinned = image.parse::<Reference>()?.with_digest(digest.clone());
-            let fetched = storage
-                .image_fetcher
-                .fetch(self.runtime.images(), (&pinned, &digest), &progress)
-                .await;
-            fetched.map_err(|error| {
-                JobFailure(format!("cannot fetch image {image}: {}", error_chain(&error)))
-            })?;
-        }
-        Ok(())
+        self.worker
+            .storage
+            .fetch_images(&self.runtime, images)
+            .await
+            .map_err(JobFailure)
     }
 
     pub(super) async fn restore(&self) -> JobResult<()> {

@@ -118,6 +118,65 @@ impl ValueGen {
         }
     }
 
+    fn mirror(&mut self) -> shoal_core::model::Mirror {
+        use shoal_core::model::{
+            CopyReport, CopyState, Generation, Handover, Mirror, MirrorCopy, MirrorPhase,
+        };
+        let generation = |d: &mut Self| Generation {
+            epoch: d.number(),
+            number: d.number(),
+        };
+        let copy = |d: &mut Self| MirrorCopy {
+            node: d.node_id(),
+            side: d.flag(),
+            added: generation(d),
+            report: CopyReport {
+                key: d.text(),
+                state: d.pick(&[
+                    CopyState::Partial,
+                    CopyState::Broken,
+                    CopyState::Intact,
+                    CopyState::Current,
+                ]),
+                is_connected: d.flag(),
+                is_serving: d.flag(),
+                size: d.number(),
+                used_percent: d.number_u32(),
+                progress: d.maybe(Self::number_u32),
+                fault: d.text(),
+            },
+        };
+        Mirror {
+            id: DataId::mint(&mut self.ids),
+            data: DataId::mint(&mut self.ids),
+            number: self.number_u32(),
+            size: self.number(),
+            generation: generation(self),
+            term: self.number(),
+            primary: copy(self),
+            standby: self.maybe(copy),
+            in_sync: self.flag(),
+            synced_until: self.maybe(Self::wall),
+            is_deposed: self.flag(),
+            phase: self.pick(&[
+                MirrorPhase::Preparing,
+                MirrorPhase::Filling,
+                MirrorPhase::Active,
+                MirrorPhase::Emptying,
+                MirrorPhase::Leaving,
+                MirrorPhase::Released,
+                MirrorPhase::Ended,
+            ]),
+            handover: self.pick(&[Handover::None, Handover::Stopping, Handover::Promoting]),
+            successor: self.maybe(Self::node_id),
+            target: self.maybe(Self::node_id),
+            unfit_since: self.maybe(Self::wall),
+            retired: self.list(Self::node_id).into_iter().collect(),
+            attested: self.list(Self::node_id).into_iter().collect(),
+            error: self.text(),
+        }
+    }
+
     pub(super) fn cluster_volume(&mut self) -> ClusterVolume {
         let replica = |d: &mut Self| VolumeReplica {
             node: d.node_id(),
@@ -133,6 +192,7 @@ impl ValueGen {
             replicas: self.list(|d| (d.number_u32(), replica(d))).into_iter().collect(),
             owner: self.maybe(Self::text),
             ended_policy: self.maybe(Self::backup_policy),
+            mirror: self.maybe(Self::mirror),
             stale: self.list(|d| StaleCopy {
                 node: d.node_id(),
                 hostname: d.text(),

@@ -81,7 +81,7 @@ impl WatchedFiles {
                         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
                     ) => {}
                 result => {
-                    result.with_context(|| format!("cannot watch {}; add it to `ignore`", path.display()))?
+                    result.with_context(|| format!("cannot watch {}; add it to `ignore`", path.display()))?;
                 }
             }
         }
