@@ -29,6 +29,9 @@ mod identity;
 #[path = "planning/large.rs"]
 mod large;
 #[cfg(test)]
+#[path = "planning/mirrors.rs"]
+mod mirrors;
+#[cfg(test)]
 #[path = "planning/needs.rs"]
 mod needs;
 #[cfg(test)]

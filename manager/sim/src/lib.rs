@@ -12,6 +12,7 @@ mod counters;
 mod disk;
 mod history;
 mod kinds;
+mod mirrors;
 mod network;
 mod operator;
 mod placements;
@@ -106,5 +107,7 @@ pub struct Outcome {
 
 /// Runs one simulation to completion.
 pub fn run(options: Options) -> Outcome {
-    world::World::new(options).run()
+    let mut outcome = world::World::new(options).run();
+    outcome.failure = outcome.failure.or_else(|| mirrors::run(outcome.seed, None).err());
+    outcome
 }
