@@ -89,6 +89,21 @@ impl Machine {
         Ok(emulator.wait().map(drop)?)
     }
 
+    /// Plugs the cable in or pulls it.
+    pub fn set_linked(&self, is_linked: bool) -> Result<()> {
+        let change = if is_linked { "master lan" } else { "nomaster" };
+        self.switch
+            .run("ip", &format!("link set tap{} {change}", self.number))
+            .map(drop)
+    }
+
+    /// Suspends or resumes the machine, as a hypervisor can.
+    pub fn set_suspended(&self, is_suspended: bool) -> Result<()> {
+        let id = self.emulator.as_ref().context("the machine is off")?.id();
+        output(Command::new("kill").args([if is_suspended { "-STOP" } else { "-CONT" }, &id.to_string()]))
+            .map(drop)
+    }
+
     /// Waits until the machine accepts commands, and returns the id of its boot.
     pub fn wait_booted(&self) -> Result<String> {
         until("the machine to boot", BOOT_TIMEOUT, || {

@@ -152,7 +152,7 @@ fn operate(lan: &Lan, machines: &mut [Machine; 3]) -> Result<()> {
     wait_healthy(lan, machines)
 }
 
-fn install(machines: &[Machine; 3]) -> Result<()> {
+pub(super) fn install(machines: &[Machine; 3]) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let deb = &package(dir.path())?;
     for machine in machines {

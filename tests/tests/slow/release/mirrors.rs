@@ -1,0 +1,296 @@
+//! PostgreSQL on a mirror, behind a web service, a route and a floating address, on three emulated servers with real DRBD.
+
+use super::servers::install;
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{Lan, Machine, Netns, get_over, until};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+const TIMEOUT: Duration = Duration::from_secs(400);
+const ADDRESS: &str = "198.51.100.50";
+/// Leaves the emulated machines time for other work.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(700);
+
+/// Each request inserts a row, and returns its key once it is committed.
+const STACK: &str = r#"
+services:
+  web:
+    image: shoal-example/postgres:1
+    entrypoint: [busybox, httpd, -f, -p, "8000", -h, /www]
+    init: true
+    configs: [{source: page, target: /www/cgi-bin/index.cgi, mode: 0555}]
+    deploy: {mode: global}
+    x-shoal: {routes: ["*:8000"]}
+  db:
+    image: shoal-example/postgres:1
+    volumes: [data:/var/lib/postgresql/data]
+configs:
+  page:
+    content: |
+      #!/bin/sh
+      key=$$(PGCONNECT_TIMEOUT=3 psql -h db -qAtc 'insert into log default values returning key') || key=
+      printf 'Content-Type: text/plain\r\n\r\n%s' "$$key"
+volumes:
+  data:
+"#;
+
+struct Site<'a> {
+    machines: [Machine; 3],
+    acknowledged: &'a Mutex<Vec<String>>,
+    start: Instant,
+}
+
+#[test]
+fn a_database_survives_each_of_its_machines() -> Result<()> {
+    with_site("    x-shoal: {mirror: 200M}\n", |site| {
+        site.restart_daemons()?;
+        let [primary, _] = site.roles()?;
+        site.lead_from(primary)?;
+        for role in [0, 1] {
+            site.survive(role, "a power cut", |it, fails| {
+                if fails { it.power_off() } else { it.power_on() }
+            })?;
+            site.survive(role, "a cut link", |it, fails| it.set_linked(!fails))?;
+        }
+        site.survive(0, "a suspension", |it, fails| it.set_suspended(fails))?;
+        site.survive(2, "a cut link", |it, fails| it.set_linked(!fails))?;
+        site.machines.iter_mut().try_for_each(Machine::power_off)?;
+        site.machines.iter_mut().try_for_each(Machine::power_on)?;
+        site.check("a power cut of all")?;
+        site.lead_from(site.roles()?[1])?;
+        site.survive(0, "a power cut", |it, fails| {
+            if fails { it.power_off() } else { it.power_on() }
+        })?;
+        site.run("shoal exec shop_db.1 pg_amcheck --install-missing --heapallindexed postgres")
+            .map(drop)
+    })
+}
+
+#[test]
+fn a_mirror_keeps_its_data_through_its_whole_life() -> Result<()> {
+    with_site("", |site| {
+        site.run("shoal volume update shop_data --mirror 1T 2>&1 | grep 'free some space'")?;
+        site.change("shoal volume update shop_data --mirror 160M")?;
+        site.change("shoal volume update shop_data --mirror 240M; shoal exec shop_db.1 busybox df -m /var/lib/postgresql/data | grep ' 2[0-9][0-9] '")?;
+        let [primary, standby] = site.roles()?;
+        let [first, third] = [primary, 3 - primary - standby].map(|it| site.machines[it].name.clone());
+        site.change(&format!("shoal node update --availability drain {first}; until shoal service ps shop_db | grep -vw {first} | grep -q Running; do sleep 3; done; shoal node update --availability active {first}"))?;
+        ensure!(site.roles()? == [standby, primary]);
+        site.change(&format!("shoal volume move shop_data --to {third}"))?;
+        ensure!(site.roles()? == [3 - primary - standby, standby]);
+
+        site.machines[site.roles()?[0]].reboot()?;
+        site.check("a reboot")?;
+        site.run("shoal volume update shop_data --mirror-rm")?;
+        site.check_rows()?;
+        site.wait_released()?;
+
+        site.change("shoal volume update shop_data --mirror 200M")?;
+        site.machines[site.roles()?[0]].run(
+            "shoal backup store create own /srv/own; shoal volume backup shop_data --to own
+            shoal exec shop_db.1 psql -c 'drop table log'; shoal volume restore shop_data --from own",
+        )?;
+        until("the restored table", TIMEOUT, || {
+            site.sql("select count(*) from log")
+        })?;
+        site.roles()?;
+        site.run("shoal stack rm --detach=false shop; shoal volume rm shop_data")?;
+        site.wait_released()
+    })
+}
+
+fn with_site(volume: &str, test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
+    let (lan, acknowledged, is_over) = (Lan::new()?, Mutex::default(), AtomicBool::new(false));
+    let machines = [
+        Machine::start(&lan, "one", 11)?,
+        Machine::start(&lan, "two", 12)?,
+        Machine::start(&lan, "three", 13)?,
+    ];
+    install(&machines)?;
+    let mut site = Site {
+        machines,
+        acknowledged: &acknowledged,
+        start: Instant::now(),
+    };
+    site.run(&format!(
+        "shoal address create {ADDRESS}; shoal stack deploy -c - shop <<'END'{STACK}{volume}END"
+    ))?;
+    until("the database", TIMEOUT, || {
+        site.sql("create table log (key uuid primary key default gen_random_uuid())")
+    })?;
+    // The image's `initdb` does not sync its files.
+    site.machines.iter().try_for_each(|it| it.run("sync").map(drop))?;
+    let result = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                let key = request(&lan.net).unwrap_or_default();
+                // The body may be chunked.
+                acknowledged
+                    .lock()
+                    .unwrap()
+                    .extend(key.lines().find(|it| it.len() == 36).map(str::to_owned));
+                std::thread::sleep(REQUEST_INTERVAL);
+            }
+        });
+        let result = site.wait_for_commits().and_then(|()| test(&mut site));
+        is_over.store(true, Ordering::Relaxed);
+        result
+    });
+    result.with_context(|| {
+        site.machines
+            .each_ref()
+            .map(|it| {
+                it.run("journalctl -u shoald -n 30; dmesg | tail -20; cat /proc/drbd")
+                    .unwrap_or_default()
+            })
+            .join("\n")
+    })
+}
+
+fn request(net: &Netns) -> Result<String> {
+    let stream = net.connect(&format!("{ADDRESS}:80"))?;
+    stream.set_read_timeout(Some(Duration::from_secs(8)))?;
+    get_over(stream)
+}
+
+impl Site<'_> {
+    fn run(&self, script: &str) -> Result<String> {
+        self.machines[0].run(script)
+    }
+
+    fn sql(&self, statement: &str) -> Result<String> {
+        self.run(&format!("shoal exec shop_db.1 psql -Atc '{statement}'"))
+    }
+
+    /// Waits until the mirror is in sync, and returns the indices of the primary and the standby.
+    fn roles(&self) -> Result<[usize; 2]> {
+        until("the mirror to be in sync", TIMEOUT, || {
+            // Starting the client keeps an emulated machine busy.
+            std::thread::sleep(Duration::from_secs(2));
+            let rows = self.run("shoal volume ls --cluster --format '{{.Node}} {{.Standby}} {{.Mirror}}'")?;
+            let mut names = rows
+                .lines()
+                .find(|it| it.contains(" in sync;"))
+                .with_context(|| rows.clone())?
+                .split(' ');
+            let mut next = || {
+                names
+                    .next()
+                    .and_then(|name| self.machines.iter().position(|it| it.name == name))
+                    .context("unknown node")
+            };
+            let roles = [next()?, next()?];
+            self.machines[roles[0]].run("grep 'Primary/Secondary ds:UpToDate/UpToDate' /proc/drbd")?;
+            Ok(roles)
+        })
+    }
+
+    fn wait_for_commits(&self) -> Result<()> {
+        let count = || self.acknowledged.lock().unwrap().len();
+        let wanted = count() + 3;
+        until("new commits", TIMEOUT, || {
+            (count() >= wanted).then_some(()).context("none has arrived")
+        })
+    }
+
+    fn check_rows(&self) -> Result<()> {
+        self.wait_for_commits()?;
+        let acknowledged = self.acknowledged.lock().unwrap().clone();
+        let rows = until("the rows", TIMEOUT, || self.sql("select key from log"))?;
+        let rows = BTreeSet::from_iter(rows.lines());
+        ensure!(
+            acknowledged.iter().all(|it| rows.contains(it.as_str())),
+            "an acknowledged row is lost"
+        );
+        Ok(())
+    }
+
+    fn check(&self, event: &str) -> Result<()> {
+        self.roles()
+            .and_then(|_| self.check_rows())
+            .with_context(|| format!("after {event}"))?;
+        println!(
+            "{:.0?}: {} rows after {event}",
+            self.start.elapsed(),
+            self.acknowledged.lock().unwrap().len()
+        );
+        Ok(())
+    }
+
+    fn change(&self, script: &str) -> Result<()> {
+        self.run(script).and_then(|_| self.check(script))
+    }
+
+    /// The site must return while the primary (0), the standby (1) or the third machine (2) has the fault.
+    fn survive(
+        &mut self,
+        role: usize,
+        fault: &str,
+        set: impl Fn(&mut Machine, bool) -> Result<()>,
+    ) -> Result<()> {
+        let [primary, standby] = self.roles()?;
+        let (victim, name) = [
+            (primary, "primary"),
+            (standby, "standby"),
+            (3 - primary - standby, "third machine"),
+        ][role];
+        let start = Instant::now();
+        set(&mut self.machines[victim], true)?;
+        self.wait_for_commits()
+            .with_context(|| format!("during {fault} of the {name}"))?;
+        let outage = start.elapsed();
+        set(&mut self.machines[victim], false)?;
+        self.check(&format!(
+            "{fault} of the {name}, with three commits in {outage:.0?}"
+        ))
+    }
+
+    /// Restarts the leader until this machine leads.
+    fn lead_from(&self, index: usize) -> Result<()> {
+        until("another leader", TIMEOUT, || {
+            let line = self.run("shoal node ls --format '{{.Hostname}} {{.ManagerStatus}}' | grep Leader")?;
+            let leader = self
+                .machines
+                .iter()
+                .position(|it| line.starts_with(&it.name))
+                .context("unknown node")?;
+            if leader != index {
+                self.machines[leader].run("systemctl restart shoald")?;
+            }
+            (leader == index).then_some(()).context(line)
+        })
+    }
+
+    fn restart_daemons(&self) -> Result<()> {
+        let state = || {
+            anyhow::Ok((
+                self.roles()?,
+                until("the database", TIMEOUT, || {
+                    self.sql("select pg_postmaster_start_time()")
+                })?,
+            ))
+        };
+        let before = state()?;
+        for index in before.0 {
+            self.machines[index].run("dmesg -C; systemctl restart shoald")?;
+            self.check("a daemon's restart")?;
+            self.machines[index].run("! dmesg | grep 'conn('")?;
+        }
+        ensure!(state()? == before);
+        Ok(())
+    }
+
+    fn wait_released(&self) -> Result<()> {
+        let script =
+            r#"test -z "$(losetup -a; ls /var/lib/shoal/volumes/.mirrors; ip link | grep shoal-mirror)""#;
+        self.machines
+            .iter()
+            .try_for_each(|it| until("the copy's removal", TIMEOUT, || it.run(script).map(drop)))
+    }
+}
