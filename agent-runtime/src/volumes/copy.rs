@@ -66,7 +66,7 @@ impl Volumes {
         path: &Path,
     ) -> Result<(), PopulateError> {
         let volume = self.inspect(name).await?;
-        let is_mounted = volume.is_plugin() || !volume.options.is_empty();
+        let is_mounted = volume.is_plugin() || !volume.options.is_empty() || volume.mountpoint.is_symlink();
         let volume_lock = self.shared.mount_lock(name);
         let _guard = volume_lock.lock().await;
         let (shared, subpath) = (Arc::clone(&self.shared), subpath.to_owned());
@@ -103,7 +103,8 @@ impl Volumes {
 fn open_if_empty(data: &Path, subpath: &Path) -> Result<Option<OwnedFd>, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let inside = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    let data = open_directory(rustix::fs::CWD, data)?;
+    // The directory of a mirror is a symlink.
+    let data = open_directory(rustix::fs::CWD, data.join("."))?;
     let directory = rustix::fs::openat2(&data, subpath, flags, Mode::empty(), inside)?;
     Ok(list_names(&directory)?.is_empty().then_some(directory))
 }

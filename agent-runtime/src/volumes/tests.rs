@@ -97,6 +97,33 @@ async fn populating_keeps_the_directory_that_containers_have_mounted() {
 }
 
 #[tokio::test]
+async fn populating_follows_the_link_to_a_mirror() {
+    let scratch = tempfile::tempdir().expect("temporary directory");
+    let lowers = [layer(
+        &scratch,
+        "layer",
+        TarBuilder::new()
+            .dir("full/", 0o770)
+            .file("full/file", b"x")
+            .end(),
+    )];
+    let (volumes, target) = (open(&scratch).await, scratch.path().join("mirror"));
+    let data = volumes
+        .ensure("v", VolumeSpec::default())
+        .await
+        .expect("ensure")
+        .mountpoint;
+    std::fs::rename(&data, &target).expect("rename");
+    std::os::unix::fs::symlink(&target, data).expect("symlink");
+    volumes
+        .populate("v", &lowers, Path::new("/full"))
+        .await
+        .expect("populate");
+    assert_eq!(target.metadata().expect("metadata").mode() & 0o777, 0o770);
+    assert!(target.join("file").exists());
+}
+
+#[tokio::test]
 async fn populates_new_volume_from_image_once() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let mut special = TarBuilder::header(b"srv/data/tool", tar::EntryType::Regular, 4);
