@@ -26,7 +26,7 @@ services:
     init: true
     configs: [{source: page, target: /www/cgi-bin/index.cgi, mode: 0555}]
     deploy: {mode: global}
-    x-shoal: {routes: ["*:8000"]}
+    x-shoal: {routes: [{host: "*", port: 8000, tls: "off"}]}
   db:
     image: shoal-example/postgres:1
     volumes: [data:/var/lib/postgresql/data]
@@ -50,8 +50,7 @@ struct Site<'a> {
 fn a_database_survives_each_of_its_machines() -> Result<()> {
     with_site("    x-shoal: {mirror: 200M}\n", |site| {
         site.restart_daemons()?;
-        let [primary, _] = site.roles()?;
-        site.lead_from(primary)?;
+        site.place_primary(true)?;
         for role in [0, 1] {
             site.survive(role, "a power cut", |it, fails| {
                 if fails { it.power_off() } else { it.power_on() }
@@ -63,7 +62,7 @@ fn a_database_survives_each_of_its_machines() -> Result<()> {
         site.machines.iter_mut().try_for_each(Machine::power_off)?;
         site.machines.iter_mut().try_for_each(Machine::power_on)?;
         site.check("a power cut of all")?;
-        site.lead_from(site.roles()?[1])?;
+        site.place_primary(false)?;
         site.survive(0, "a power cut", |it, fails| {
             if fails { it.power_off() } else { it.power_on() }
         })?;
@@ -251,20 +250,15 @@ impl Site<'_> {
         ))
     }
 
-    /// Restarts the leader until this machine leads.
-    fn lead_from(&self, index: usize) -> Result<()> {
-        until("another leader", TIMEOUT, || {
-            let line = self.run("shoal node ls --format '{{.Hostname}} {{.ManagerStatus}}' | grep Leader")?;
-            let leader = self
-                .machines
-                .iter()
-                .position(|it| line.starts_with(&it.name))
-                .context("unknown node")?;
-            if leader != index {
-                self.machines[leader].run("systemctl restart shoald")?;
-            }
-            (leader == index).then_some(()).context(line)
-        })
+    /// Moves the primary to the leader, or away from it.
+    fn place_primary(&self, on_leader: bool) -> Result<()> {
+        let leader =
+            self.run("shoal node ls --format '{{.Hostname}} {{.ManagerStatus}}' | sed -n 's/ Leader$//p'")?;
+        match (self.machines[self.roles()?[0]].name == leader, on_leader) {
+            (false, true) => self.change(&format!("shoal volume move shop_data --to {leader}")),
+            (true, false) => self.change("shoal volume move shop_data"),
+            _ => Ok(()),
+        }
     }
 
     fn restart_daemons(&self) -> Result<()> {

@@ -155,10 +155,17 @@ fn operate(lan: &Lan, machines: &mut [Machine; 3]) -> Result<()> {
 pub(super) fn install(machines: &[Machine; 3]) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let deb = &package(dir.path())?;
-    for machine in machines {
+    let prepare = |machine: &Machine| {
         machine.wait_booted()?;
         machine.feed(INSTALL, deb)?;
-    }
+        machine
+            .feed("shoal image load", &dist().join("postgres.tar"))
+            .map(drop)
+    };
+    std::thread::scope(|scope| {
+        let threads = machines.each_ref().map(|it| scope.spawn(move || prepare(it)));
+        threads.into_iter().try_for_each(|it| it.join().unwrap())
+    })?;
     let [one, two, three] = machines;
     one.run("shoal cluster init --dispatcher-heartbeat 5s")?;
     let token = one.run("shoal cluster join-token -q manager")?;
@@ -167,9 +174,7 @@ pub(super) fn install(machines: &[Machine; 3]) -> Result<()> {
     }
     let busybox = dir.path().join("busybox.tar");
     fs::write(&busybox, busybox_archive("amd64")?)?;
-    one.feed("shoal image load", &busybox)?;
-    two.feed("shoal image load", &dist().join("postgres.tar"))
-        .map(drop)
+    one.feed("shoal image load", &busybox).map(drop)
 }
 
 fn package(dir: &Path) -> Result<PathBuf> {
