@@ -42,8 +42,9 @@ on 1 "cd /srv/shop; docker node update --label-add disk=ssd $(on 2 hostname); ec
 inside() { on "$1" "docker exec \$(docker ps -qf name=$2) sh -c '$3'"; }
 inside 2 shop_db 'echo row >/data/index.html; echo loose >/anonymous/a; truncate -s 1G /data/holes; chown 70:71 /data'
 for n in 1 2 3; do inside $n shop_agent "echo agent$n >/data/a"; done
-on 1 "docker service create -q --name slots_q -l com.docker.stack.namespace=slots --replicas 2 --mount 'src=q{{.Task.Slot}},dst=/q' $IMAGE httpd -f"
+on 1 "docker service create -q --name slots_q --stop-grace-period 1s -l com.docker.stack.namespace=slots --replicas 2 --mount 'src=q{{.Task.Slot}},dst=/q' $IMAGE httpd -f"
 expect 'pass --one-way' "$(! shoal stack import slots 1 2 3)"
+on 1 "docker service rm slots_q"
 on 3 "docker volume create shop_data"
 expect 'another volume shop_data' "$(shoal stack import shop 1 2 3 --plan)"
 inventory() {
