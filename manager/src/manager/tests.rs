@@ -314,6 +314,7 @@ async fn every_leader_task_recovers_from_a_panic() {
         "cluster-backups",
         "image-copies",
         "membership",
+        "mirrors",
         "volumes",
     ];
     for name in names {
