@@ -61,7 +61,7 @@ pub fn trouble(view: &StoreView, mirror: &Mirror) -> Option<String> {
             remedy(standby)
         )),
         None if !mirror.primary.report.is_connected => Some(format!(
-            "connecting {} and {}, which needs UDP port {PORT}",
+            "connecting {} and {}, whose firewalls must accept UDP port {PORT} and the interface shoal-mirror",
             name(&mirror.primary),
             name(standby)
         )),

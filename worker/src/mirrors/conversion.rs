@@ -107,6 +107,8 @@ impl Volume<'_> {
             .adopt(&self.site.name, Some(mirror.data.clone()))
             .await
             .map_err(Error::other)?;
+        // The standby is still connected. A retired device is deposed, which would fail the file system's last writes.
+        self.resource.unmount().await?;
         self.site.set_closed(false).await?;
         self.propose(Proposal::Advance).await
     }
