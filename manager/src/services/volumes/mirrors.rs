@@ -46,15 +46,7 @@ impl Mirrors for VolumesService {
             self.mirrors.probe(vec![name.clone()]).await
         };
         let is_sized = matches!(change, MirrorChange::Size(_));
-        self.write(
-            Write::ChangeMirror {
-                name: name.clone(),
-                change,
-                probes,
-            },
-            &request_id,
-        )
-        .await?;
+        self.write_mirror(&name, change, probes, &request_id).await?;
         let view = self.handle.view();
         let obstacle = mirror::of(&view, &name)
             .filter(|_| is_sized)
@@ -75,17 +67,7 @@ impl Mirrors for VolumesService {
             return Ok(Response::new(v1::SyncMirrorResponse::default()));
         }
         let change = MirrorChange::Sync(Box::new(parse_sync(node.clone(), request.into_inner())?));
-        let is_accepted = match self
-            .write(
-                Write::ChangeMirror {
-                    name: name.clone(),
-                    change,
-                    probes: Probes::new(),
-                },
-                "",
-            )
-            .await
-        {
+        let is_accepted = match self.write_mirror(&name, change, Probes::new(), "").await {
             Err(error) if error_details(&error).code() == ErrorCode::Stale => false,
             result => result.map(|()| true)?,
         };
@@ -147,6 +129,18 @@ fn parse_sync(node: NodeId, message: v1::SyncMirrorRequest) -> Result<MirrorSync
 }
 
 impl VolumesService {
+    async fn write_mirror(
+        &self,
+        name: &str,
+        change: MirrorChange,
+        probes: Probes,
+        request_id: &str,
+    ) -> Result<(), Status> {
+        let name = name.to_owned();
+        self.write(Write::ChangeMirror { name, change, probes }, request_id)
+            .await
+    }
+
     /// Moves the mirrors among `names`, and takes them out of it.
     pub(super) async fn move_mirrors(
         &self,
@@ -165,15 +159,9 @@ impl VolumesService {
                 .insert(name.clone(), id.map(|it| it.id.to_string()).unwrap_or_default());
             // It may have moved with an earlier one of its group.
             if mirror::of(&self.handle.view(), name).is_some_and(|now| now.term == it.term) {
-                self.write(
-                    Write::ChangeMirror {
-                        name: name.clone(),
-                        change: MirrorChange::Move(target),
-                        probes: self.mirrors.probe(Vec::new()).await,
-                    },
-                    "",
-                )
-                .await?;
+                let probes = self.mirrors.probe(Vec::new()).await;
+                self.write_mirror(name, MirrorChange::Move(target), probes, "")
+                    .await?;
             }
         }
         Ok(())
@@ -216,17 +204,7 @@ impl VolumesService {
                 node: lost.clone(),
                 consents: request.use_copy.is_some(),
             };
-            match self
-                .write(
-                    Write::ChangeMirror {
-                        name: name.clone(),
-                        change,
-                        probes: Probes::new(),
-                    },
-                    "",
-                )
-                .await
-            {
+            match self.write_mirror(name, change, Probes::new(), "").await {
                 Ok(()) => response.mirrors.extend(
                     it.copies()
                         .find(|it| it.node != *lost)
