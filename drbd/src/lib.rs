@@ -10,7 +10,7 @@ mod resource;
 mod status;
 
 pub use programs::{check_host, move_tree};
-pub use status::Status;
+pub use status::{Status, parse as parse_status};
 
 use std::path::PathBuf;
 

@@ -32,7 +32,8 @@ pub(crate) fn block_size(device: &str) -> u64 {
     sectors.trim().parse().map_or(0, |it: u64| it * 512)
 }
 
-fn parse(text: &str, minor: u32) -> Option<Status> {
+/// Finds a device in the text of `/proc/drbd`.
+pub fn parse(text: &str, minor: u32) -> Option<Status> {
     let own = text
         .split_once(&format!("\n{minor}: cs:"))?
         .1

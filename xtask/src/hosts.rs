@@ -101,7 +101,8 @@ fn passes(args: &HostsArgs) -> Result<Vec<Command>> {
         command
     };
     if args.release {
-        return Ok(vec![pass("slow", &[RELEASE_TESTS], &[])]);
+        // One test's emulated machines keep all cores busy.
+        return Ok(vec![pass("slow", &[RELEASE_TESTS, "--test-threads=1"], &[])]);
     }
     let mut crowded = pass("regular", &[], &[&TIMED_TESTS[..], &SLOW_TESTS].concat());
     crowded.arg(format!(

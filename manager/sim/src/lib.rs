@@ -27,6 +27,7 @@ mod world;
 pub use bugs::PlantedBug;
 pub use counters::{Counters, Fault};
 pub use kinds::RequestKind;
+pub use mirrors::drbd::Pair as DrbdModel;
 pub use placements::{Fleet, PlacementBench};
 pub use world::Trial;
 

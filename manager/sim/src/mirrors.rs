@@ -3,7 +3,7 @@
 //! The store is one linearisable record, and its leader asks for handovers at random. No acknowledged write may be lost, and the
 //! mirror must be in sync again once the faults end.
 
-mod drbd;
+pub(crate) mod drbd;
 
 use crate::rng::Rng;
 use shoal_core::{
@@ -88,7 +88,7 @@ pub(crate) fn run(seed: u64, omitted: Option<Check>) -> Result<(), String> {
         agents,
         calls: Vec::new(),
         late: Vec::new(),
-        pair: drbd::Pair::new(),
+        pair: drbd::Pair::default(),
         is_partitioned: false,
     };
     for number in 0..FAULTY_STEPS {

@@ -20,6 +20,8 @@ pub(super) struct Side {
     link: Link,
     disk: Disk,
     history: History,
+    /// Whether the metadata marks the peer as outdated, so that the disk attaches as up to date.
+    has_fenced: bool,
     writes: BTreeSet<u64>,
     /// A write that a power cut takes from the standby's disk cache.
     cached: Option<u64>,
@@ -28,14 +30,14 @@ pub(super) struct Side {
 }
 
 #[derive(Debug)]
-pub(super) struct Pair {
+pub struct Pair {
     pub(super) sides: [Side; 2],
-    pub(super) acknowledged: BTreeSet<u64>,
+    pub acknowledged: BTreeSet<u64>,
     next_write: u64,
 }
 
-impl Pair {
-    pub(super) fn new() -> Self {
+impl Default for Pair {
+    fn default() -> Self {
         let side = Side {
             is_configured: false,
             is_primary: false,
@@ -43,6 +45,7 @@ impl Pair {
             link: Link::StandAlone,
             disk: Disk::Diskless,
             history: History::Shared,
+            has_fenced: false,
             writes: BTreeSet::new(),
             cached: None,
             term: None,
@@ -54,8 +57,15 @@ impl Pair {
             next_write: 0,
         }
     }
+}
 
-    pub(super) fn device(&self, at: usize) -> Option<Device> {
+impl Pair {
+    /// Makes a side give up its own writes at the next connection.
+    pub fn discard(&mut self, at: usize) {
+        self.sides[at].discards = true;
+    }
+
+    pub fn device(&self, at: usize) -> Option<Device> {
         let Side {
             is_configured,
             is_primary,
@@ -79,7 +89,7 @@ impl Pair {
     }
 
     /// Fails if a write is acknowledged on top of data that lacks an acknowledged one.
-    pub(super) fn write(&mut self, at: usize) -> Result<(), String> {
+    pub fn write(&mut self, at: usize) -> Result<(), String> {
         let Some(device) = self.device(at).filter(|it| it.is_primary && !it.is_suspended) else {
             return Ok(());
         };
@@ -109,7 +119,7 @@ impl Pair {
         Ok(())
     }
 
-    pub(super) fn execute(&mut self, at: usize, action: Action) -> Result<(), String> {
+    pub fn execute(&mut self, at: usize, action: Action) -> Result<(), String> {
         let has_rival = self.sides[at].link >= Link::Syncing && self.sides[1 - at].is_primary;
         let side = &mut self.sides[at];
         match action {
@@ -118,6 +128,8 @@ impl Pair {
                     true,
                     if side.history == History::Partial {
                         Disk::Inconsistent
+                    } else if side.has_fenced {
+                        Disk::UpToDate
                     } else {
                         Disk::Consistent
                     },
@@ -132,10 +144,10 @@ impl Pair {
             Action::Activate if !has_rival && matches!(side.disk, Disk::UpToDate | Disk::Consistent) => {
                 (side.is_primary, side.disk, side.cached) = (true, Disk::UpToDate, None);
                 if side.link != Link::Connected {
-                    side.history = History::Ahead;
+                    (side.history, side.has_fenced) = (History::Ahead, true);
                 }
             }
-            Action::Continue => side.is_suspended = false,
+            Action::Continue => side.has_fenced |= std::mem::take(&mut side.is_suspended),
             Action::Demote if !side.is_suspended => {
                 side.is_primary = false;
                 if side.link == Link::Connected && side.history == History::WasPrimary {
@@ -155,12 +167,12 @@ impl Pair {
     }
 
     /// Detaches the disk. A connected primary continues without calling the handler.
-    pub(super) fn fail_disk(&mut self, at: usize) {
+    pub fn fail_disk(&mut self, at: usize) {
         self.sides[at].disk = Disk::Diskless;
         self.sides.iter_mut().for_each(|it| it.cached = None);
     }
 
-    pub(super) fn power_cut(&mut self, at: usize) {
+    pub fn power_cut(&mut self, at: usize) {
         self.lose_link();
         let side = &mut self.sides[at];
         if let Some(write) = side.cached.take() {
@@ -177,14 +189,14 @@ impl Pair {
         ) = (false, false, false, Link::StandAlone, Disk::Diskless, None);
     }
 
-    pub(super) fn lose_link(&mut self) {
+    pub fn lose_link(&mut self) {
         for side in self.sides.iter_mut().filter(|it| it.link >= Link::Syncing) {
             (side.link, side.is_suspended) = (Link::Connecting, side.is_primary);
         }
     }
 
     /// Starts or completes a resynchronisation.
-    pub(super) fn synchronise(&mut self) {
+    pub fn synchronise(&mut self) {
         let mut sides = self.sides.each_mut();
         sides.sort_by_key(|it| (it.history, !it.discards, it.is_primary));
         let [target, source] = sides;
@@ -205,6 +217,7 @@ impl Pair {
             Link::Syncing => {
                 (target.history, source.history, target.disk, target.discards) =
                     (History::Shared, History::Shared, Disk::UpToDate, false);
+                (target.has_fenced, source.has_fenced) = (false, false);
                 target.writes.clone_from(&source.writes);
                 Link::Connected
             }

@@ -1,8 +1,7 @@
 //! PostgreSQL on a mirror, behind a web service, a route and a floating address, on three emulated servers with real DRBD.
 
-use super::servers::install;
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Lan, Machine, Netns, get_over, until};
+use shoal_tests::{Lan, Machine, Netns, get_over, install_cluster, mirror_roles, start_servers, until};
 use std::{
     collections::BTreeSet,
     sync::{
@@ -49,6 +48,7 @@ struct Site<'a> {
 #[test]
 fn a_database_survives_each_of_its_machines() -> Result<()> {
     with_site("    x-shoal: {mirror: 200M}\n", |site| {
+        site.check_link()?;
         site.restart_daemons()?;
         site.place_primary(true)?;
         for role in [0, 1] {
@@ -89,8 +89,12 @@ fn a_mirror_keeps_its_data_through_its_whole_life() -> Result<()> {
         site.run("shoal volume update shop_data --mirror-rm")?;
         site.check_rows()?;
         site.wait_released()?;
+        site.machines
+            .iter()
+            .try_for_each(|it| it.run("! dmesg | grep 'EXT4-fs error'").map(drop))?;
 
-        site.change("shoal volume update shop_data --mirror 200M")?;
+        site.interrupt_conversion()?;
+        site.fail_disk()?;
         site.machines[site.roles()?[0]].run(
             "shoal backup store create own /srv/own; shoal volume backup shop_data --to own
             shoal exec shop_db.1 psql -c 'drop table log'; shoal volume restore shop_data --from own",
@@ -106,12 +110,8 @@ fn a_mirror_keeps_its_data_through_its_whole_life() -> Result<()> {
 
 fn with_site(volume: &str, test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
     let (lan, acknowledged, is_over) = (Lan::new()?, Mutex::default(), AtomicBool::new(false));
-    let machines = [
-        Machine::start(&lan, "one", 11)?,
-        Machine::start(&lan, "two", 12)?,
-        Machine::start(&lan, "three", 13)?,
-    ];
-    install(&machines)?;
+    let machines = start_servers(&lan)?;
+    install_cluster(&machines, &super::programs())?;
     let mut site = Site {
         machines,
         acknowledged: &acknowledged,
@@ -167,27 +167,8 @@ impl Site<'_> {
         self.run(&format!("shoal exec shop_db.1 psql -Atc '{statement}'"))
     }
 
-    /// Waits until the mirror is in sync, and returns the indices of the primary and the standby.
     fn roles(&self) -> Result<[usize; 2]> {
-        until("the mirror to be in sync", TIMEOUT, || {
-            // Starting the client keeps an emulated machine busy.
-            std::thread::sleep(Duration::from_secs(2));
-            let rows = self.run("shoal volume ls --cluster --format '{{.Node}} {{.Standby}} {{.Mirror}}'")?;
-            let mut names = rows
-                .lines()
-                .find(|it| it.contains(" in sync;"))
-                .with_context(|| rows.clone())?
-                .split(' ');
-            let mut next = || {
-                names
-                    .next()
-                    .and_then(|name| self.machines.iter().position(|it| it.name == name))
-                    .context("unknown node")
-            };
-            let roles = [next()?, next()?];
-            self.machines[roles[0]].run("grep 'Primary/Secondary ds:UpToDate/UpToDate' /proc/drbd")?;
-            Ok(roles)
-        })
+        mirror_roles(&self.machines)
     }
 
     fn wait_for_commits(&self) -> Result<()> {
@@ -277,6 +258,37 @@ impl Site<'_> {
             self.machines[index].run("! dmesg | grep 'conn('")?;
         }
         ensure!(state()? == before);
+        Ok(())
+    }
+
+    /// DRBD must connect through WireGuard, and no process may use that link.
+    fn check_link(&self) -> Result<()> {
+        let script = "peer=$(ss -Htn dport 788 or sport 788 | awk 'NR == 1 { print $5 }' | cut -d : -f 1)
+            ip route get $peer | grep shoal-mirror; ip -d link show shoal-mirror | grep wireguard
+            (echo >/dev/udp/$peer/788) 2>&1 | grep 'not permitted'";
+        self.machines[self.roles()?[0]].run(script).map(drop)
+    }
+
+    /// Cuts the power of the volume's node while it copies the files into a new mirror.
+    fn interrupt_conversion(&mut self) -> Result<()> {
+        let node = self
+            .machines
+            .iter_mut()
+            .find(|it| it.run("pgrep -x postgres").is_ok())
+            .context("no database")?;
+        node.run("shoal volume update shop_data --mirror 200M &>/dev/null &
+            until [ -e /var/lib/shoal/volumes/.mirrors/shop_data/mount/staged/base ]; do kill -0 $!; sleep 0.2; done")?;
+        node.power_off()?;
+        node.power_on()?;
+        self.check("a power cut in a conversion")
+    }
+
+    /// Detaches the primary's disk, as DRBD does after an I/O error.
+    fn fail_disk(&self) -> Result<()> {
+        let [primary, standby] = self.roles()?;
+        self.machines[primary].run("drbdsetup detach /dev/drbd78* --force")?;
+        self.check("a failed disk")?;
+        ensure!(self.roles()? == [standby, primary]);
         Ok(())
     }
 

@@ -1,14 +1,13 @@
 //! Three emulated Debian servers with the .deb: `cluster setup`, routine work, an orderly reboot, power cuts and a failing disk.
 
+use super::programs;
 use crate::setup::{deploy_and_restore, expect, keys, shell};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Lan, Machine, Pebble, S3Server, Webhook, busybox_archive, dist, until};
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
+use shoal_tests::{
+    Lan, Machine, Pebble, S3Server, Webhook, busybox_archive, install_cluster, start_servers, trial_package,
+    until,
 };
+use std::{fs, time::Duration};
 
 /// Emulated machines need a minute for what takes a real one seconds.
 const TIMEOUT: Duration = Duration::from_secs(400);
@@ -33,19 +32,10 @@ volumes:
   data:
 "#;
 
-/// Puts the state on the second disk. With `nofail`, only the unit's own dependency waits for it.
-const INSTALL: &str = "cat >shoal.deb; mkfs.ext4 -q /dev/vdb; mkdir /var/lib/shoal
-    echo '/dev/vdb /var/lib/shoal ext4 nofail,errors=remount-ro 0 2' >>/etc/fstab
-    systemctl daemon-reload; dpkg -i shoal.deb; mountpoint /var/lib/shoal; test -e /sys/fs/cgroup/cgroup.controllers";
-
 #[test]
 fn servers_keep_every_commit_and_alert_only_on_faults() -> Result<()> {
     let lan = Lan::new()?;
-    let mut machines = [
-        Machine::start(&lan, "one", 11)?,
-        Machine::start(&lan, "two", 12)?,
-        Machine::start(&lan, "three", 13)?,
-    ];
+    let mut machines = start_servers(&lan)?;
     operate(&lan, &mut machines).with_context(|| {
         let logs = machines
             .iter()
@@ -67,7 +57,10 @@ fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Resul
         S3Server::on_lan(&lan)?,
         Pebble::start(&lan, &machines[0].address, 86_400)?,
     );
-    laptop.write_file("/srv/shoal.deb", fs::read(package(tempfile::tempdir()?.path())?)?)?;
+    laptop.write_file(
+        "/srv/shoal.deb",
+        fs::read(trial_package(&programs(), tempfile::tempdir()?.path())?)?,
+    )?;
     laptop.write_file("/srv/key", Machine::ssh_key()?)?;
     laptop.write_file("/srv/keys", keys(&s3, S3Server::SECRET_KEY))?;
     shell(
@@ -113,7 +106,10 @@ fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Resul
 
 fn operate(lan: &Lan, machines: &mut [Machine; 3]) -> Result<()> {
     let webhook = Webhook::start(lan)?;
-    install(machines)?;
+    install_cluster(machines, &programs())?;
+    let busybox = tempfile::NamedTempFile::new()?;
+    fs::write(&busybox, busybox_archive("amd64")?)?;
+    machines[0].feed("shoal image load", busybox.path())?;
     let [one, two, three] = &*machines;
     one.run(&format!(
         "echo {} | shoal alert add hook --url-file -",
@@ -150,44 +146,6 @@ fn operate(lan: &Lan, machines: &mut [Machine; 3]) -> Result<()> {
     webhook.wait("node three: disk-failed", true)?;
     three.reboot()?;
     wait_healthy(lan, machines)
-}
-
-pub(super) fn install(machines: &[Machine; 3]) -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let deb = &package(dir.path())?;
-    let prepare = |machine: &Machine| {
-        machine.wait_booted()?;
-        machine.feed(INSTALL, deb)?;
-        machine
-            .feed("shoal image load", &dist().join("postgres.tar"))
-            .map(drop)
-    };
-    std::thread::scope(|scope| {
-        let threads = machines.each_ref().map(|it| scope.spawn(move || prepare(it)));
-        threads.into_iter().try_for_each(|it| it.join().unwrap())
-    })?;
-    let [one, two, three] = machines;
-    one.run("shoal cluster init --dispatcher-heartbeat 5s")?;
-    let token = one.run("shoal cluster join-token -q manager")?;
-    for machine in [two, three] {
-        machine.run(&format!("shoal cluster join --token {token} {}", one.address))?;
-    }
-    let busybox = dir.path().join("busybox.tar");
-    fs::write(&busybox, busybox_archive("amd64")?)?;
-    one.feed("shoal image load", &busybox).map(drop)
-}
-
-fn package(dir: &Path) -> Result<PathBuf> {
-    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package"));
-    let output = command
-        .arg("--trial")
-        .arg(dist().join("portable-amd64"))
-        .arg(dir)
-        .output()?;
-    let deb = str::from_utf8(&output.stdout)?.lines().next();
-    Ok(PathBuf::from(deb.with_context(|| {
-        format!("run `make package ARCH=amd64` first: {output:?}")
-    })?))
 }
 
 fn sql(machine: &Machine, statement: &str) -> Result<String> {
