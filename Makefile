@@ -118,7 +118,7 @@ test-upgrade: setup
 
 # Measures Shoal beside runc, etcd, wireguard-go, restic, rsync and three proxies, and rewrites docs/benchmarks.md.
 bench:
-	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time nghttp2-client chromium
+	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time nghttp2-client chromium qemu-system-x86 mmdebstrap openssh-client
 	$(CARGO) xtask clients
 	PATH="$$PATH:$(CURDIR)/target/clients/docker/usr/bin" $(CARGO) xtask bench
 

@@ -10,7 +10,10 @@ use crate::{
 };
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 mod backups;
 mod clients;
@@ -19,6 +22,7 @@ mod containers;
 mod docker;
 mod hosts;
 mod memory;
+mod mirrors;
 mod network;
 mod output;
 mod programs;
@@ -47,6 +51,9 @@ pub(crate) struct BenchArgs {
     /// Use the `quick` profile, which rebuilds fast after a change and keeps symbols for a profiler.
     #[arg(long, requires = "only", conflicts_with_all = ["dev", "save"])]
     quick: bool,
+    /// Measure the programs in this directory instead of building them, for example those of an earlier commit.
+    #[arg(long, requires = "only", conflicts_with_all = ["dev", "quick", "save"])]
+    programs: Option<PathBuf>,
 }
 
 /// A group of figures that are measured together.
@@ -73,6 +80,7 @@ enum Benchmark {
     Fleet,
     Rounds,
     Backups,
+    Mirrors,
     Proxy,
     Routes,
     Automation,
@@ -101,7 +109,9 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     if benchmarks.contains(&Benchmark::Backups) {
         backups::require_tools()?;
     }
-    let dist = if benchmarks == [Benchmark::Backups] && !args.dev {
+    let dist = if let Some(programs) = &args.programs {
+        programs.canonicalize()?
+    } else if benchmarks == [Benchmark::Backups] && !args.dev {
         build::build_packages(&["shoal-data"], build::optimised_profile(args.quick))?
     } else if benchmarks == [Benchmark::Proxy] && !args.dev {
         build::build_packages(&["shoal-http"], build::optimised_profile(args.quick))?
@@ -163,6 +173,7 @@ impl Benchmark {
             Self::Fleet => "Three managers and a fleet of light-weight workers",
             Self::Rounds => "Memory and disk over time",
             Self::Backups => "Backups and moves of a database",
+            Self::Mirrors => "A mirror on three emulated machines",
             Self::Proxy => "The HTTP proxy",
             Self::Routes => "Routes on three hosts",
             Self::Automation => "Schedules and autoscaling on three hosts",
@@ -183,6 +194,7 @@ impl Benchmark {
             Self::Memory => memory::measure(dist, report).context("memory"),
             Self::Rounds => rounds::measure(dist, report).context("rounds"),
             Self::Backups => backups::measure(dist, report).context("backups and moves"),
+            Self::Mirrors => mirrors::measure(dist, report).context("mirrors"),
             Self::Proxy => proxy::measure(dist, report).context("the proxy"),
             Self::Routes => hosts::measure_routes(dist, report).context("routes"),
             Self::Automation => hosts::measure_automation(dist, report).context("automation"),

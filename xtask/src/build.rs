@@ -81,8 +81,6 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
         [ordinary, build_static(&HELPERS, arch, helper_profile, None)?]
     } else if args.dev {
         let dir = build_for_tests()?;
-        // Write the licence notices too, because the host tests build packages from these programs.
-        notices::write(&dist, arch, &[])?;
         [dir.clone(), dir]
     } else {
         [
@@ -90,6 +88,10 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
             build_static(&HELPERS, arch, "tiny", None)?,
         ]
     };
+    if !args.portable {
+        // Host tests and benchmarks build packages from these programs too.
+        notices::write(&dist, arch, &[])?;
+    }
     for name in PROGRAMS {
         let from = if HELPERS.contains(&name) {
             &helpers

@@ -12,14 +12,21 @@ const DATA: &str = "var/lib/postgresql/data";
 /// The user and group id of `postgres`.
 const OWNER: u64 = 999;
 
-const SERVER_FILES: [&str; 5] = [
+const SERVER_FILES: [&str; 6] = [
     "bin/postgres",
     "bin/initdb",
     "lib/amcheck.so",
     "lib/dict_snowball.so",
+    "lib/libpqwalreceiver.so",
     "lib/plpgsql.so",
 ];
-const CLIENT_FILES: [&str; 4] = ["bin/psql", "bin/pg_isready", "bin/pg_amcheck", "bin/pg_dumpall"];
+const CLIENT_FILES: [&str; 5] = [
+    "bin/psql",
+    "bin/pg_basebackup",
+    "bin/pg_isready",
+    "bin/pg_amcheck",
+    "bin/pg_dumpall",
+];
 const APPLETS: [&str; 14] = [
     "sh", "cat", "cp", "echo", "env", "false", "id", "ls", "mkdir", "rm", "sleep", "stat", "touch", "true",
 ];
