@@ -18,6 +18,7 @@ mod install_script;
 mod leaving;
 mod login;
 mod machine;
+mod mirrors;
 mod network;
 mod newcomer;
 mod operations;

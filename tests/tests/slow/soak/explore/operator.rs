@@ -122,6 +122,7 @@ impl<'a> Operator<'a> {
             Action::Backup(consistency) => self.back_up(role, service, consistency),
             Action::Restore(kind) => self.restore(role, service, kind),
             Action::Move => self.move_volume(role, service),
+            Action::Mirror => self.ask_for_mirror(role, service),
             Action::Drain => self.drain(role, service, false),
             Action::DrainWithVolumes => self.drain(role, service, true),
             Action::Reboot => self.reboot(&[self.node_of(service)?]),
@@ -327,6 +328,16 @@ impl<'a> Operator<'a> {
         if outcome.has_succeeded {
             self.expect_volume_on(&volume, destination)?;
         }
+        Ok(outcome)
+    }
+
+    fn ask_for_mirror(&self, role: Role, name: &str) -> Result<Outcome> {
+        let (_, volume) = self.with_volume(name)?;
+        let outcome = self.run_on_volume(role, &format!("volume update {volume} --mirror 64M"))?;
+        ensure!(
+            !outcome.has_succeeded,
+            "hosts without DRBD have accepted a mirror"
+        );
         Ok(outcome)
     }
 

@@ -35,6 +35,8 @@ pub(super) enum Action {
     Backup(&'static str),
     Restore(Restore),
     Move,
+    /// Asks for a mirror. DRBD cannot run in the hosts' namespaces, so the request must be refused and change nothing.
+    Mirror,
     Drain,
     DrainWithVolumes,
     Reboot,
@@ -83,7 +85,7 @@ enum Target {
 }
 
 /// Each action with its name in a script, its target and its relative frequency.
-const ACTIONS: [(Action, &str, Target, usize); 30] = [
+const ACTIONS: [(Action, &str, Target, usize); 31] = [
     (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
     (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
     (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
@@ -125,6 +127,7 @@ const ACTIONS: [(Action, &str, Target, usize); 30] = [
         2,
     ),
     (Action::Move, "move", Target::Stateful, 4),
+    (Action::Mirror, "mirror", Target::Stateful, 0),
     (Action::Drain, "drain", Target::Any, 2),
     (
         Action::DrainWithVolumes,
@@ -150,6 +153,7 @@ impl Action {
                 | Self::Backup(_)
                 | Self::Restore(_)
                 | Self::Move
+                | Self::Mirror
                 | Self::Drain
                 | Self::DrainWithVolumes
         )
@@ -201,6 +205,9 @@ pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<
         // It takes two minutes, so it replaces only the reboots in the second half of a long round.
         if action == Action::Reboot && steps.len() >= super::STEPS / 2 {
             action = Action::Break(pick(dice, &[Fault::DataPath, Fault::FullDisk, Fault::FrozenDisk]));
+        }
+        if action == Action::Move && steps.len() >= super::STEPS / 2 && dice.roll(3) == 0 {
+            action = Action::Mirror;
         }
         let is_operator = match action {
             Action::Reboot | Action::RebootAll | Action::PowerOff | Action::Break(_) | Action::Repair => {
