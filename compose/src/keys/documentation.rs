@@ -1,7 +1,7 @@
 //! Generates the key lists in `docs/compose.md` and `docs/swarm.md` from the tables, and checks that they are
-//! current.
+//! current. Also checks the keys in `docs/x-shoal.md`, which is written by hand.
 //!
-//! Regenerate them with `SHOAL_BLESS=1 cargo test -p shoal-compose`.
+//! Regenerate the lists with `SHOAL_BLESS=1 cargo test -p shoal-compose`.
 
 use super::*;
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
@@ -198,5 +198,46 @@ fn swarm_doc_matches_key_tables() {
         .unwrap();
     } else {
         assert_eq!(listed, generated, "run SHOAL_BLESS=1 cargo test -p shoal-compose");
+    }
+}
+
+/// The sections of `docs/x-shoal.md`, each with the tables of its keys.
+const EXTENSION_SECTIONS: [(&str, &[Keys]); 13] = [
+    ("At the top level", &[DATA_EXTENSION, REMOVED_BY_LOADER]),
+    ("In a service", &[SERVICE_EXTENSION]),
+    ("In a volume", &[VOLUME_EXTENSION]),
+    ("`routes`", &[ROUTE]),
+    ("`health`", &[PROBE]),
+    ("`canary`", &[CANARY]),
+    ("`schedule`", &[SCHEDULE]),
+    ("`autoscale`", &[AUTOSCALE]),
+    ("`placement`", &[AFFINITY]),
+    ("`backup`", &[BACKUP]),
+    ("`keep`", &[RETENTION]),
+    ("`pre_backup` and `post_backup`", &[HOOK]),
+    ("`targets`", &[TARGET]),
+];
+
+/// Top-level keys that are in no table, because they are removed before the stack is read.
+const REMOVED_BY_LOADER: Keys = &[("targets", Supported), ("traefik", Supported)];
+
+#[test]
+fn extension_doc_matches_key_tables() {
+    let document = include_str!("../../../docs/x-shoal.md");
+    let sections: BTreeMap<&str, &str> = document
+        .split("\n## ")
+        .filter_map(|section| section.split_once('\n'))
+        .collect();
+    for (heading, tables) in EXTENSION_SECTIONS {
+        let first_cells = sections[heading]
+            .lines()
+            .filter_map(|line| line.split('|').nth(1));
+        let mut listed: Vec<&str> = first_cells
+            .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+            .collect();
+        let mut known: Vec<&str> = tables.iter().copied().flatten().map(|(key, _)| *key).collect();
+        listed.sort_unstable();
+        known.sort_unstable();
+        assert_eq!(listed, known, "update {heading} in docs/x-shoal.md");
     }
 }
