@@ -32,4 +32,5 @@ mod routes;
 mod run;
 mod services;
 mod side_by_side;
+mod tutorial;
 mod updates;
