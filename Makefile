@@ -10,7 +10,7 @@ HOST_ARCH := $(if $(filter aarch64,$(shell uname -m)),arm64,amd64)
 ARCH = $(HOST_ARCH)
 
 .PHONY: setup demo demo-dev test test-unit test-all test-release test-upgrade test-vm check-clients bench install install-files package
-.PHONY: setup-arch deny advisories fuzz
+.PHONY: setup-arch deny advisories fuzz manual
 
 # Installs missing system packages.
 setup:
@@ -98,6 +98,19 @@ $(CARGO_DENY):
 		micromamba create --yes --quiet --channel conda-forge --prefix $(CURDIR)/target/tools/deny cargo-deny=0.19.0; \
 	else \
 		$(CARGO) install --locked --root target/tools/deny cargo-deny@0.19.0; \
+	fi
+
+MDBOOK = target/tools/mdbook/bin/mdbook
+
+# Builds the manual in target/manual/book, and checks its links. Needs Python 3.9 or later.
+manual: $(MDBOOK)
+	python3 docs/build.py $(MDBOOK)
+
+$(MDBOOK):
+	if command -v micromamba >/dev/null; then \
+		micromamba create --yes --quiet --channel conda-forge --prefix $(CURDIR)/target/tools/mdbook mdbook=0.5.2; \
+	else \
+		$(CARGO) install --locked --root target/tools/mdbook mdbook@0.5.2; \
 	fi
 
 FUZZ_CRATES = overlay-net wireguard

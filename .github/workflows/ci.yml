@@ -26,10 +26,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Every change runs `make test`. The slow checks run weekly and on request.
+        # Every change runs `make test` and `make manual`. The slow checks run weekly and on request.
         target: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
-          && '["test"]' || '["test-all", "test-release", "deny advisories", "fuzz"]') }}
+          && '["test", "manual"]' || '["test-all", "test-release", "deny advisories", "fuzz"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
