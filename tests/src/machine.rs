@@ -1,4 +1,4 @@
-//! An emulated Debian server on a test's switch, with its own kernel, systemd, cgroup v2 and two disks.
+//! An emulated Debian server on a test's switch, with its own kernel, systemd, cgroup v2 and disks.
 //!
 //! Unlike a `Host`, it loses its page cache in a power cut. It needs no KVM, and is slow enough to need optimised programs.
 
@@ -14,7 +14,7 @@ use std::{
 /// Covers the slowest shutdown in the tests and the next boot.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Size of the second disk, `/dev/vdb`, which starts empty.
+/// Size of `/dev/vdb`, which starts empty, and of `/dev/vdc`, which carries the input of `feed`.
 const DATA_DISK_BYTES: u64 = 4 << 30;
 
 #[derive(Debug)]
@@ -35,7 +35,9 @@ impl Machine {
             .prefix("shoal-machine-")
             .tempdir_in("/var/tmp")?;
         output(Command::new("cp").args([image().join("disk"), dir.path().join("root")]))?;
-        File::create(dir.path().join("data"))?.set_len(DATA_DISK_BYTES)?;
+        for disk in ["data", "input"] {
+            File::create(dir.path().join(disk))?.set_len(DATA_DISK_BYTES)?;
+        }
         lan.net.run("ip", &format!("tuntap add tap{number} mode tap"))?;
         lan.net
             .run("ip", &format!("link set tap{number} master lan up"))?;
@@ -60,7 +62,7 @@ impl Machine {
         let (name, number) = (&self.name, self.number);
         let hardware = format!(
             "-nodefaults -display none -accel tcg -cpu Westmere -m 1536 -serial file:console -device virtio-rng-pci \
-             -drive if=virtio,format=raw,file=root -drive if=virtio,format=raw,file=data \
+             -drive if=virtio,format=raw,file=root -drive if=virtio,format=raw,file=data -drive if=virtio,format=raw,file=input \
              -netdev tap,id=lan,ifname=tap{number},script=no,downscript=no \
              -device virtio-net-pci,netdev=lan,romfile=,mac=02:00:00:00:00:{number}"
         );
@@ -124,25 +126,23 @@ impl Machine {
 
     /// Runs a shell script as root, which must succeed, and returns its trimmed output.
     pub fn run(&self, script: &str) -> Result<String> {
-        self.run_with(script, Stdio::null())
-    }
-
-    /// Runs a script with a file of the test as its input.
-    pub fn feed(&self, script: &str, input: &Path) -> Result<String> {
-        self.run_with(
-            script,
-            File::open(input)
-                .with_context(|| input.display().to_string())?
-                .into(),
-        )
-    }
-
-    fn run_with(&self, script: &str, input: Stdio) -> Result<String> {
         let mut command = self.ssh();
-        command.arg(format!("set -e; {script}")).stdin(input);
+        command.arg(format!("set -e; {script}")).stdin(Stdio::null());
         self.switch
             .inside(|| output(&mut command))?
             .with_context(|| format!("{}: {script}", self.name))
+    }
+
+    /// Runs a script with a file of the test as its input. The file travels on a disk, because emulated ciphers take minutes.
+    pub fn feed(&self, script: &str, input: &Path) -> Result<String> {
+        let mut file = File::open(input).with_context(|| input.display().to_string())?;
+        let bytes = std::io::copy(
+            &mut file,
+            &mut File::options().write(true).open(self.dir.path().join("input"))?,
+        )?;
+        self.run(&format!(
+            "dd if=/dev/vdc bs=4M iflag=count_bytes count={bytes} status=none | {{ {script}; }}"
+        ))
     }
 
     fn ssh(&self) -> Command {
