@@ -13,8 +13,9 @@ use std::{
 
 const TIMEOUT: Duration = Duration::from_secs(400);
 const ADDRESS: &str = "198.51.100.50";
+const AMCHECK: &str = "shoal exec shop_db.1 pg_amcheck --install-missing --heapallindexed postgres";
 /// Leaves the emulated machines time for other work.
-const REQUEST_INTERVAL: Duration = Duration::from_millis(700);
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Each request inserts a row, and returns its key once it is committed.
 const STACK: &str = r#"
@@ -37,6 +38,7 @@ configs:
       printf 'Content-Type: text/plain\r\n\r\n%s' "$$key"
 volumes:
   data:
+    x-shoal: {mirror: 128M}
 "#;
 
 struct Site<'a> {
@@ -45,70 +47,76 @@ struct Site<'a> {
     start: Instant,
 }
 
+/// Setting up the machines takes minutes, so all parts share them.
 #[test]
 fn a_database_survives_each_of_its_machines() -> Result<()> {
-    with_site("    x-shoal: {mirror: 200M}\n", |site| {
-        site.check_link()?;
-        site.restart_daemons()?;
-        site.place_primary(true)?;
-        for role in [0, 1] {
-            site.survive(role, "a power cut", |it, fails| {
-                if fails { it.power_off() } else { it.power_on() }
-            })?;
-            site.survive(role, "a cut link", |it, fails| it.set_linked(!fails))?;
-        }
-        site.survive(0, "a suspension", |it, fails| it.set_suspended(fails))?;
-        site.survive(2, "a cut link", |it, fails| it.set_linked(!fails))?;
-        site.machines.iter_mut().try_for_each(Machine::power_off)?;
-        site.machines.iter_mut().try_for_each(Machine::power_on)?;
-        site.check("a power cut of all")?;
-        site.place_primary(false)?;
-        site.survive(0, "a power cut", |it, fails| {
-            if fails { it.power_off() } else { it.power_on() }
-        })?;
-        site.run("shoal exec shop_db.1 pg_amcheck --install-missing --heapallindexed postgres")
-            .map(drop)
-    })
-}
-
-#[test]
-fn a_mirror_keeps_its_data_through_its_whole_life() -> Result<()> {
-    with_site("", |site| {
-        site.run("shoal volume update shop_data --mirror 1T 2>&1 | grep 'free some space'")?;
-        site.change("shoal volume update shop_data --mirror 160M")?;
-        site.change("shoal volume update shop_data --mirror 240M; shoal exec shop_db.1 busybox df -m /var/lib/postgresql/data | grep ' 2[0-9][0-9] '")?;
-        let [primary, standby] = site.roles()?;
-        let [first, third] = [primary, 3 - primary - standby].map(|it| site.machines[it].name.clone());
-        site.change(&format!("shoal node update --availability drain {first}; until shoal service ps shop_db | grep -vw {first} | grep -q Running; do sleep 3; done; shoal node update --availability active {first}"))?;
-        ensure!(site.roles()? == [standby, primary]);
-        site.change(&format!("shoal volume move shop_data --to {third}"))?;
-        ensure!(site.roles()? == [3 - primary - standby, standby]);
-
-        site.machines[site.roles()?[0]].reboot()?;
-        site.check("a reboot")?;
-        site.run("shoal volume update shop_data --mirror-rm")?;
-        site.check_rows()?;
-        site.wait_released()?;
-        site.machines
-            .iter()
-            .try_for_each(|it| it.run("! dmesg | grep 'EXT4-fs error'").map(drop))?;
-
-        site.interrupt_conversion()?;
-        site.fail_disk()?;
-        site.machines[site.roles()?[0]].run(
-            "shoal backup store create own /srv/own; shoal volume backup shop_data --to own
-            shoal exec shop_db.1 psql -c 'drop table log'; shoal volume restore shop_data --from own",
-        )?;
-        until("the restored table", TIMEOUT, || {
-            site.sql("select count(*) from log")
-        })?;
-        site.roles()?;
+    with_site(|site| {
+        lose_machines(site)?;
+        convert_both_ways(site)?;
+        restore(site)?;
+        grow_and_move(site)?;
+        site.run(AMCHECK)?;
         site.run("shoal stack rm --detach=false shop; shoal volume rm shop_data")?;
         site.wait_released()
     })
 }
 
-fn with_site(volume: &str, test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
+fn lose_machines(site: &mut Site<'_>) -> Result<()> {
+    let cut_power = |it: &mut Machine, fails| if fails { it.power_off() } else { it.power_on() };
+    let cut_link = |it: &mut Machine, fails: bool| it.set_linked(!fails);
+    site.place_primary(true)?;
+    for role in [0, 1] {
+        site.survive(role, "a power cut", cut_power)?;
+        site.survive(role, "a cut link", cut_link)?;
+    }
+    site.survive(0, "a suspension", |it, fails| it.set_suspended(fails))?;
+    site.survive(2, "a cut link", cut_link)?;
+    site.machines.iter_mut().try_for_each(Machine::power_off)?;
+    site.machines.iter_mut().try_for_each(Machine::power_on)?;
+    site.check("a power cut of all")?;
+    site.place_primary(false)?;
+    site.survive(0, "a power cut", cut_power)?;
+    site.run(AMCHECK)?;
+    site.fail_disk()
+}
+
+fn convert_both_ways(site: &mut Site<'_>) -> Result<()> {
+    let primary = &site.machines[site.roles()?[0]];
+    primary.run("dmesg -C; shoal volume update shop_data --mirror-rm")?;
+    site.check_rows()?;
+    site.wait_released()?;
+    primary.run("! dmesg | grep 'I/O error'")?;
+    site.run("shoal volume update shop_data --mirror 1T 2>&1 | grep 'free some space'")?;
+    site.interrupt_conversion()
+}
+
+fn restore(site: &Site<'_>) -> Result<()> {
+    let before = site.acknowledged.lock().unwrap().len();
+    let primary = &site.machines[site.roles()?[0]];
+    primary.run("shoal backup store create own /srv/own; shoal volume backup shop_data --to own")?;
+    site.sql("drop table log")?;
+    // The backup may lack the later rows, and no request succeeds without the table.
+    site.roles()?;
+    site.acknowledged.lock().unwrap().truncate(before);
+    primary.run("shoal volume restore shop_data --from own")?;
+    site.check("a restore")
+}
+
+fn grow_and_move(site: &Site<'_>) -> Result<()> {
+    site.change("shoal volume update shop_data --mirror 240M; shoal exec shop_db.1 busybox df -m /var/lib/postgresql/data | grep ' 2[0-9][0-9] '")?;
+    let [primary, standby] = site.roles()?;
+    let [first, third] = [primary, 3 - primary - standby].map(|it| site.machines[it].name.clone());
+    site.change(&format!("shoal node update --availability drain {first}; until shoal service ps shop_db | grep -vw {first} | grep -q Running; do sleep 3; done; shoal node update --availability active {first}"))?;
+    ensure!(site.roles()? == [standby, primary]);
+    site.change(&format!("shoal volume move shop_data --to {third}"))?;
+    ensure!(site.roles()? == [3 - primary - standby, standby]);
+    site.restart_daemons()?;
+    site.machines[site.roles()?[0]].reboot()?;
+    site.check("a reboot")?;
+    site.check_link()
+}
+
+fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
     let (lan, acknowledged, is_over) = (Lan::new()?, Mutex::default(), AtomicBool::new(false));
     let machines = start_servers(&lan)?;
     install_cluster(&machines, &super::programs())?;
@@ -118,10 +126,10 @@ fn with_site(volume: &str, test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Re
         start: Instant::now(),
     };
     site.run(&format!(
-        "shoal address create {ADDRESS}; shoal stack deploy -c - shop <<'END'{STACK}{volume}END"
+        "shoal address create {ADDRESS}; shoal stack deploy -c - shop <<'END'{STACK}END"
     ))?;
     until("the database", TIMEOUT, || {
-        site.sql("create table log (key uuid primary key default gen_random_uuid())")
+        site.sql("create table if not exists log (key uuid primary key default gen_random_uuid())")
     })?;
     // The image's `initdb` does not sync its files.
     site.machines.iter().try_for_each(|it| it.run("sync").map(drop))?;
@@ -276,7 +284,7 @@ impl Site<'_> {
             .iter_mut()
             .find(|it| it.run("pgrep -x postgres").is_ok())
             .context("no database")?;
-        node.run("shoal volume update shop_data --mirror 200M &>/dev/null &
+        node.run("shoal volume update shop_data --mirror 160M &>/dev/null &
             until [ -e /var/lib/shoal/volumes/.mirrors/shop_data/mount/staged/base ]; do kill -0 $!; sleep 0.2; done")?;
         node.power_off()?;
         node.power_on()?;
