@@ -121,7 +121,9 @@ impl Ledger {
     /// Gives existing data an identity unless it has one, and notes its writer. Returns whether anything changed.
     pub(super) fn record(&self, at: &Location, writer: Option<(String, u32)>) -> io::Result<bool> {
         let mut is_new = false;
+        // A mirror brings its identity when it opens. Another one meanwhile would begin a new history of backups.
         if !self.is_data(&at.name)?
+            && !crate::mirrors::is_closed(&self.volumes_dir, &at.name)
             && let Some(probe) = self.probe(at)
         {
             let _guard = lock();

@@ -65,6 +65,14 @@ fn an_assignment_protects_data_that_the_node_has_no_entry_for() {
 }
 
 #[test]
+fn a_mirror_that_is_opening_gets_no_new_identity() {
+    let it = Fixture::new();
+    it.ledger.release("db", None).unwrap();
+    fs::create_dir_all(it.root.path().join("volumes/.mirrors/db/closed")).unwrap();
+    assert!(it.ledger.survey(&[Location::new("db")]).unwrap().0.is_empty());
+}
+
+#[test]
 fn a_released_identity_returns_only_with_an_installed_copy() {
     let it = Fixture::new();
     let first = it.record().id;
