@@ -17,7 +17,9 @@ use crate::{
         placement::{self, Group, Probes},
         status, steering,
     },
-    model::{BackupStatus, CopyState, Mirror, MirrorPhase, NodeId, OperationKind, VolumeOperation},
+    model::{
+        BackupStatus, CopyState, Mirror, MirrorCopy, MirrorPhase, NodeId, OperationKind, VolumeOperation,
+    },
     rejection::{Rejection, RejectionCode},
     resolve,
     store::StoreView,
@@ -280,14 +282,14 @@ fn relocate(
 
 fn give_up(tx: &mut Transaction<'_>, name: &str, lost: &NodeId, consents: bool) -> PlanResult<()> {
     let (view, wall) = (tx.base(), tx.wall);
+    // A task's volumes must not end up with a mix of copies and backups.
+    for other in &Group::of(view, name).names {
+        if let Some(it) = mirror::of(view, other).filter(|it| it.copy_on(lost).is_some()) {
+            surviving_copy(view, it, lost).map_err(|reason| refusal(other, &reason))?;
+        }
+    }
     update(tx, name, |it| {
-        let kept = it.copies().find(|it| {
-            it.node != *lost && !steering::has_failed(view, it) && it.report.state != CopyState::Partial
-        });
-        let kept = kept.filter(|kept| {
-            kept.node == it.primary.node || it.has_data() || it.phase == MirrorPhase::Released
-        });
-        let kept = kept.ok_or("no other node has a whole copy; `--use backup` restores its newest backup")?;
+        let kept = surviving_copy(view, it, lost)?;
         if !consents {
             return Err(format!(
                 "the copy on node {} {}; make sure that the lost node is off, and pass `--use copy` or `--use backup`",
@@ -298,4 +300,19 @@ fn give_up(tx: &mut Transaction<'_>, name: &str, lost: &NodeId, consents: bool) 
         it.keep_only(&kept.node.clone(), view.epoch(), wall);
         Ok(())
     })
+}
+
+fn surviving_copy<'a>(view: &StoreView, mirror: &'a Mirror, lost: &NodeId) -> Result<&'a MirrorCopy, String> {
+    let is_whole = |it: &MirrorCopy| {
+        it.report.state != CopyState::Partial
+            && (it.node == mirror.primary.node || mirror.has_data() || mirror.phase == MirrorPhase::Released)
+    };
+    match mirror.copies().find(|it| it.node != *lost && is_whole(it)) {
+        None => Err("no other node has a whole copy; `--use backup` restores its newest backup".to_owned()),
+        Some(it) if steering::has_failed(view, it) => Err(format!(
+            "node {} has a copy, but is down or has not attached it; wait for that, and pass `--use backup` only if that copy is lost too",
+            status::host(view, &it.node)
+        )),
+        Some(it) => Ok(it),
+    }
 }

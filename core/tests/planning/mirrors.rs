@@ -130,3 +130,23 @@ fn a_stale_standby_takes_over_only_with_consent() {
         assert_eq!(nodes_of(&world, "db"), [Some(two)]);
     }
 }
+
+#[test]
+fn a_recovery_names_a_copy_whose_node_is_down() {
+    let (mut world, one) = with_database();
+    let two = add_node(&mut world, "n2");
+    change(&mut world, MirrorChange::Size(2 * GIB), "").unwrap();
+    propose(&mut world, &one, Proposal::Advance).unwrap();
+    world.workers.values_mut().for_each(|it| it.silent = true);
+    world.pass(Duration::from_secs(120));
+    let error = change(
+        &mut world,
+        MirrorChange::GiveUp {
+            node: two,
+            consents: true,
+        },
+        "",
+    )
+    .unwrap_err();
+    assert!(error.contains("node n1 has a copy"), "{error}");
+}

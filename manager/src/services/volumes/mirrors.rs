@@ -188,8 +188,12 @@ impl VolumesService {
             else {
                 continue;
             };
+            // A copy whose node is only starting may be much newer than the backup.
             if request.use_copy == Some(false)
-                || it.copies().all(|it| steering::has_failed(&view, it)) && request.use_copy.is_none()
+                || it
+                    .copies()
+                    .all(|it| it.node == *lost || view.node(&it.node).is_none())
+                    && request.use_copy.is_none()
             {
                 response.warnings.push(format!("a backup brings {name} back as a plain volume; the next deploy or `volume update --mirror` mirrors it again"));
                 continue;
