@@ -47,7 +47,7 @@ pub(crate) enum VolumeCommand {
     Export(export::ExportArgs),
     /// Create or replace a volume or data folder from a tar archive, on the node that has it or on --node
     Import(import::ImportArgs),
-    /// Change how a volume is backed up
+    /// Change how a volume is backed up or mirrored
     Update(update::UpdateArgs),
     /// Back up volumes now; --node chooses among the nodes that have them
     Backup(operations::BackupArgs),

@@ -167,6 +167,9 @@ pub(crate) fn volume_listing(volumes: Vec<v1::VolumeSummary>, now: WallTime) -> 
         let state = match (OperationKind::try_from(volume.operation()), volume.state()) {
             (Ok(kind), _) => format!("{} in progress", kind.name()),
             (_, VolumeState::Unreachable) => "node down".to_owned(),
+            (_, VolumeState::Missing) if volume.mirror.as_ref().is_some_and(|it| !it.is_stuck) => {
+                "starting".to_owned()
+            }
             (_, VolumeState::Missing) => "missing".to_owned(),
             (_, VolumeState::Removed) => "removed".to_owned(),
             (_, VolumeState::Available | VolumeState::Unspecified) => "available".to_owned(),
@@ -202,7 +205,7 @@ pub(crate) fn volume_listing(volumes: Vec<v1::VolumeSummary>, now: WallTime) -> 
                 .mirror
                 .map(|it| {
                     format!(
-                        "{}; {}% of {}",
+                        "{}; {}% of {} used",
                         it.status,
                         it.used_percent,
                         shoal_core::model::Bytes(it.size)

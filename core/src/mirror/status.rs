@@ -52,7 +52,7 @@ pub fn trouble(view: &StoreView, mirror: &Mirror) -> Option<String> {
     }
     let standby = match &mirror.standby {
         _ if mirror.successor.is_some() || mirror.handover != Handover::None => return None,
-        None => return Some("no other node can be its standby yet".to_owned()),
+        None => return Some("looking for a node that can be its standby".to_owned()),
         Some(it) => it,
     };
     match failure(standby) {
