@@ -61,10 +61,9 @@ pub fn trial_package(programs: &Path, dir: &Path) -> Result<PathBuf> {
 /// Waits until the cluster's only mirror is in sync, and returns the indices of the primary and the standby.
 pub fn mirror_roles(machines: &[Machine; 3]) -> Result<[usize; 2]> {
     until("the mirror to be in sync", SYNC_TIMEOUT, || {
-        // Starting the client keeps an emulated machine busy.
-        std::thread::sleep(Duration::from_secs(2));
-        let rows =
-            machines[0].run("shoal volume ls --cluster --format '{{.Node}} {{.Standby}} {{.Mirror}}'")?;
+        // Starting the client without a pause would keep an emulated machine busy.
+        let rows = machines[0]
+            .run("sleep 2; shoal volume ls --cluster --format '{{.Node}} {{.Standby}} {{.Mirror}}'")?;
         let row = rows.lines().find(|it| it.contains(" in sync;"));
         let mut names = row.with_context(|| rows.clone())?.split(' ');
         let mut next = || {

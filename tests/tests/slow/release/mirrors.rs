@@ -55,9 +55,8 @@ fn a_database_survives_each_of_its_machines() -> Result<()> {
         convert_both_ways(site)?;
         restore(site)?;
         grow_and_move(site)?;
-        site.run(AMCHECK)?;
-        site.run("shoal stack rm --detach=false shop; shoal volume rm shop_data")?;
-        site.wait_released()
+        maintain(site)?;
+        remove(site)
     })
 }
 
@@ -108,12 +107,34 @@ fn grow_and_move(site: &Site<'_>) -> Result<()> {
     let [first, third] = [primary, 3 - primary - standby].map(|it| site.machines[it].name.clone());
     site.change(&format!("shoal node update --availability drain {first}; until shoal service ps shop_db | grep -vw {first} | grep -q Running; do sleep 3; done; shoal node update --availability active {first}"))?;
     ensure!(site.roles()? == [standby, primary]);
+    site.machines[standby].run("echo test >/sys/fs/ext4/drbd7800/trigger_fs_error")?;
+    until("the problem", TIMEOUT, || {
+        site.run("sleep 2; shoal status | grep read-only")
+    })?;
     site.change(&format!("shoal volume move shop_data --to {third}"))?;
     ensure!(site.roles()? == [3 - primary - standby, standby]);
+    site.machines[3 - primary - standby]
+        .run("dumpe2fs -h /dev/drbd7800 | grep 'state: *clean$'")
+        .map(drop)
+}
+
+fn maintain(site: &mut Site<'_>) -> Result<()> {
     site.restart_daemons()?;
     site.machines[site.roles()?[0]].reboot()?;
     site.check("a reboot")?;
+    site.survive(0, "an uninstallation", |it, fails| {
+        let uninstall =
+            r#"dpkg -r shoal; test -z "$(losetup -a; drbdsetup show; ip link | grep shoal-mirror)""#;
+        it.run(if fails { uninstall } else { "dpkg -i shoal.deb" })
+            .map(drop)
+    })?;
     site.check_link()
+}
+
+fn remove(site: &Site<'_>) -> Result<()> {
+    site.run(AMCHECK)?;
+    site.run("shoal stack rm --detach=false shop; shoal volume rm shop_data")?;
+    site.wait_released()
 }
 
 fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
@@ -285,7 +306,7 @@ impl Site<'_> {
             .find(|it| it.run("pgrep -x postgres").is_ok())
             .context("no database")?;
         node.run("shoal volume update shop_data --mirror 160M &>/dev/null &
-            until [ -e /var/lib/shoal/volumes/.mirrors/shop_data/mount/staged/base ]; do kill -0 $!; sleep 0.2; done")?;
+            until [ -e /var/lib/shoal/volumes/.mirrors/shop_data/mount/staged/base ]; do kill -0 $!; sleep 0.5; done")?;
         node.power_off()?;
         node.power_on()?;
         self.check("a power cut in a conversion")
