@@ -117,7 +117,7 @@ pub fn failover_obstacle(view: &StoreView, name: &str, mirror: &Mirror) -> Optio
 }
 
 /// Describes the writes that a copy may lack.
-pub(crate) fn loss(view: &StoreView, mirror: &Mirror, copy: &MirrorCopy) -> String {
+pub fn loss(view: &StoreView, mirror: &Mirror, copy: &MirrorCopy) -> String {
     match mirror.synced_until {
         _ if !mirror.is_confirmed(view.epoch()) => {
             "may lack any writes that the other node made alone".to_owned()

@@ -209,11 +209,15 @@ impl VolumesService {
                 consents: request.use_copy.is_some(),
             };
             match self.write_mirror(name, change, Probes::new(), "").await {
-                Ok(()) => response.mirrors.extend(
-                    it.copies()
-                        .find(|it| it.node != *lost)
-                        .map(|it| (name.clone(), it.node.to_string())),
-                ),
+                Ok(()) => {
+                    for copy in it.copies().filter(|it| it.node != *lost) {
+                        response.mirrors.insert(name.clone(), copy.node.to_string());
+                        response.warnings.push(format!(
+                            "{name} continues with one copy, which {}",
+                            status::loss(&view, it, copy)
+                        ));
+                    }
+                }
                 Err(error) => record(
                     response,
                     ([name].into_iter(), status::host(&view, lost)),
