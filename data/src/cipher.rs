@@ -1,8 +1,8 @@
 //! restic's encryption and file names, for the files that rustic has no function to write.
 
 use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, aead::Aead as _};
+use ring::digest::{SHA256, digest};
 use rustic_core::{Id, repofile::MasterKey};
-use sha2::{Digest as _, Sha256};
 
 const NONCE_BYTES: usize = 16;
 
@@ -28,7 +28,12 @@ impl Cipher {
     }
 }
 
-/// Returns the id of a file with this content.
+/// Returns the id of a file with this content. On processors without SHA instructions, ring is much faster than rustic's hash.
 pub(crate) fn file_id(content: &[u8]) -> Id {
-    Id::new(Sha256::digest(content).into())
+    Id::new(
+        digest(&SHA256, content)
+            .as_ref()
+            .try_into()
+            .expect("SHA-256 has 32 bytes"),
+    )
 }

@@ -173,10 +173,10 @@ impl Repository {
     }
 
     /// Returns a blob's content, or `None` if it does not match its id.
-    pub(crate) fn read_blob(&self, indexed: &Indexed, blob: &DataId) -> Result<Option<Bytes>> {
+    fn read_blob(&self, indexed: &Indexed, blob: &DataId) -> Result<Option<Bytes>> {
         let bytes = indexed.cat_blob(BlobType::Data, blob.to_hex().as_str()).ok();
         self.backend.check()?;
-        Ok(bytes.filter(|bytes| blob.blob_matches_reader(bytes.len() as u64, &mut &bytes[..])))
+        Ok(bytes.filter(|bytes| crate::cipher::file_id(bytes) == **blob))
     }
 
     /// Whether all these blobs match their ids.

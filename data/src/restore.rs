@@ -4,8 +4,9 @@
 //! that few requests are needed and memory does not grow with the size of the backup.
 
 use crate::{
-    cipher, damage,
-    error::{Error, Result},
+    cipher::{self, Cipher},
+    damage,
+    error::{Error, FileContext as _, Result},
     progress, repair,
     repository::{Indexed, Repository},
     snapshot, space,
@@ -24,6 +25,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+use zstd::bulk::Decompressor;
 
 /// A batch is written when it has this many blobs or files.
 const BATCH_LENGTH: usize = 16_384;
@@ -128,8 +130,20 @@ struct Piece {
     stored: Range<u32>,
     blob: DataId,
     length: u32,
+    is_compressed: bool,
     path: Arc<Path>,
     offset: u64,
+}
+
+impl Piece {
+    /// Returns the content, or `None` if it is corrupt. rustic would set up a decompressor for each blob.
+    fn decode(&self, stored: &[u8], cipher: &Cipher, decompressor: &mut Decompressor<'_>) -> Option<Vec<u8>> {
+        let mut bytes = cipher.decrypt(stored)?;
+        if self.is_compressed {
+            bytes = decompressor.decompress(&bytes, self.length as usize).ok()?;
+        }
+        (bytes.len() == self.length as usize && cipher::file_id(&bytes) == *self.blob).then_some(bytes)
+    }
 }
 
 impl Restore<'_> {
@@ -185,6 +199,7 @@ impl Restore<'_> {
                 stored: start..start.saturating_add(entry.location.length),
                 blob: *blob,
                 length: entry.data_length(),
+                is_compressed: entry.location.uncompressed_length.is_some(),
                 path: Arc::clone(path),
                 offset,
             });
@@ -220,13 +235,13 @@ impl Restore<'_> {
         let backend = &self.repository.backend;
         let (first, last) = (&pieces[0], &pieces[pieces.len() - 1]);
         let window = backend.prefetch(first.pack, first.stored.start..last.stored.end);
-        let _window = window.map_err(|error| backend.explain(&backend.fail(error)))?;
+        let window = window.map_err(|error| backend.explain(&backend.fail(error)))?;
+        let cipher = self.repository.cipher();
+        let mut decompressor = Decompressor::new().context("decompress", &first.path)?;
         for copies in pieces.chunk_by(|one, other| one.blob == other.blob) {
-            let Piece {
-                blob, length, path, ..
-            } = &copies[0];
-            let bytes = self.repository.read_blob(self.indexed, blob)?;
-            let bytes = bytes.filter(|bytes| bytes.len() == *length as usize);
+            let Piece { stored, path, .. } = &copies[0];
+            let bytes = window.get(stored.start, stored.end - stored.start);
+            let bytes = bytes.and_then(|it| copies[0].decode(&it, &cipher, &mut decompressor));
             let bytes = bytes.ok_or_else(|| backend.damaged(&format!("data of {path:?} is corrupt")))?;
             for piece in copies {
                 self.writer.claim_space(bytes.len() as u64)?;

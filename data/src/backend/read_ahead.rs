@@ -27,8 +27,14 @@ pub(crate) struct Window {
 impl Window {
     /// Whether this is the whole pack as it was written. A pack's id is the hash of its content.
     pub(crate) fn is_intact_pack(&self) -> bool {
-        self.pack
-            .blob_matches_reader(self.bytes.len() as u64, &mut &self.bytes[..])
+        self.pack == crate::cipher::file_id(&self.bytes)
+    }
+
+    /// Returns the bytes at this offset in the pack.
+    pub(crate) fn get(&self, offset: u32, length: u32) -> Option<Bytes> {
+        let start = offset.checked_sub(self.offset)? as usize;
+        let end = start + length as usize;
+        (end <= self.bytes.len()).then(|| self.bytes.slice(start..end))
     }
 }
 
@@ -57,10 +63,8 @@ impl ReadAhead {
     pub(super) fn get(&self, pack: &Id, offset: u32, length: u32) -> Option<Bytes> {
         let windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
         let windows = windows.iter().rev().filter_map(Weak::upgrade);
-        windows.filter(|window| window.pack == *pack).find_map(|window| {
-            let start = offset.checked_sub(window.offset)? as usize;
-            let end = start + length as usize;
-            (end <= window.bytes.len()).then(|| window.bytes.slice(start..end))
-        })
+        windows
+            .filter(|window| window.pack == *pack)
+            .find_map(|window| window.get(offset, length))
     }
 }
