@@ -1,11 +1,11 @@
 //! Cluster PKI: the root CA, node and administrator certificates, join tokens and TLS configs.
 //!
 //! Used by the manager's CA, by joining nodes and by both ends of every connection. A certificate
-//! authenticates its holder; authorization is checked elsewhere against the store. Time is passed as an
-//! argument, and nothing here does I/O.
+//! authenticates its holder; authorization is checked elsewhere against the store. Nothing here does I/O.
 
 mod external;
 mod leaf;
+mod live;
 mod node_tls;
 mod peer;
 mod root;
@@ -16,10 +16,11 @@ mod token;
 
 pub use external::{BadCertificate, ExternalRequest, check_external_root};
 pub use leaf::{Credentials, NewKey, key_digest, renewal_time};
+pub use live::{LiveCredentials, RootWatch, is_signed_by};
 pub(crate) use node_tls::node_client_config;
 pub use peer::{Identity, Principal, Validity, client_name};
-pub use root::{Root, root_digest};
-pub use tls::{LiveCredentials, client_config, joining_config, manager_server_name, server_config};
+pub use root::{Root, fingerprint, parse_fingerprint, poses_as_foreign, root_digest};
+pub use tls::{client_config, joining_config, manager_server_name, server_config};
 pub use token::{JoinToken, ParseTokenError, UserToken, new_secret, secrets_match};
 
 use std::time::Duration;

@@ -59,6 +59,7 @@ pub mod syntax;
 pub mod task_labels;
 mod templates;
 pub mod transfer;
+pub mod trust;
 mod updater;
 pub mod upgrade;
 pub mod user_scope;

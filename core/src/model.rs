@@ -35,8 +35,9 @@ pub mod stack;
 pub mod standalone;
 pub mod task;
 pub mod time;
+pub mod trust;
 pub mod underlay;
-pub mod user;
+mod user;
 pub mod volume;
 pub mod wait;
 
@@ -117,6 +118,7 @@ pub use task::{
     STOPPED_WITH_NODE, Slot, Task, TaskState, TaskStatus, UNHEALTHY,
 };
 pub use time::{Timestamp, WallTime};
+pub use trust::{ApprovedImage, JoinTicket, RootRotation, RotationPhase, Trust};
 pub use underlay::{
     IpvlanFlag, IpvlanMode, MacvlanMode, UNDERLAY_OPTIONS, UnderlayConfig, UnderlayError, UnderlayKind,
 };

@@ -38,6 +38,7 @@ mod stack;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod trust;
 mod user;
 mod volume_operation;
 mod volume_owners;
@@ -72,6 +73,7 @@ pub use routing::RoutingChange;
 use service::ServiceUpdate;
 pub use service_run::{RunOptions, RunSource};
 use transaction::Transaction;
+pub use trust::{MAX_APPROVED_IMAGES, TrustChange};
 pub use user::UserChange;
 pub use volume_operation::{OperationProgress, OperationRequest, RestoredVolume};
 pub use volume_record::VolumeChange;
@@ -234,6 +236,7 @@ pub enum Request {
     },
     /// Replaces the unlock key. Rejected while autolock is off.
     RotateUnlockKey,
+    ChangeTrust(TrustChange),
     ChangeUser(UserChange),
     ChangeBackupStore(StoreChange),
     ChangeAlert {
@@ -513,6 +516,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::Retire { node, raft_id } => manager::retire(tx, node, *raft_id),
         Request::RotateJoinToken { role } => cluster::rotate_join_token(tx, *role),
         Request::RotateUnlockKey => cluster::rotate_unlock_key(tx),
+        Request::ChangeTrust(change) => trust::change(tx, change),
         Request::ChangeUser(change) => user::change(tx, change),
         Request::ChangeAlert { name, change } => alert::change(tx, name, change),
         Request::ChangeBackupStore(change) => backup_store::change(tx, change),

@@ -40,6 +40,8 @@ pub fn as_new_cluster(original: &Cluster, ids: &mut IdGen) -> Cluster {
     // It would take the original's visitors.
     cluster.status.addresses.clear();
     let status = &mut cluster.status;
+    status.trust.rotation = None;
+    status.trust.tickets.clear();
     status.root_certificate.clear();
     status.sealed_root_key.clear();
     status.join_tokens = JoinTokens {

@@ -2,11 +2,11 @@
 //!
 //! Fields that only managers may see are cleared by the gRPC services, not here.
 
-use super::codecs::{OmitDefault, Or, OrDefault};
+use super::codecs::{EmptyIsNone, OmitDefault, Or, OrDefault};
 use crate::v1;
 use shoal_core::model::{
-    AlertFormat, AlertReceiver, AlertSpec, Cluster, ClusterSpec, ClusterStatus, ExternalCa, Hold, JoinTokens,
-    Meta,
+    AlertFormat, AlertReceiver, AlertSpec, ApprovedImage, Cluster, ClusterSpec, ClusterStatus, ExternalCa,
+    Hold, JoinTicket, JoinTokens, Meta, RootRotation, RotationPhase, Trust,
 };
 
 wire_struct!(infallible Meta <=> v1::Meta {
@@ -81,7 +81,38 @@ wire_struct!(ClusterStatus <=> v1::ClusterStatus {
     alerts,
     addresses,
     incarnations,
+    trust with OmitDefault,
 } flatten join_tokens: JoinTokens {
     worker <=> worker_join_secret,
     manager <=> manager_join_secret,
 });
+
+wire_struct!(Trust <=> v1::Trust {
+    root_step,
+    rotation,
+    tickets,
+    images,
+});
+
+wire_struct!(RootRotation <=> v1::RootRotation {
+    phase,
+    other_root,
+    sealed_key,
+    skips_down,
+    started_at,
+});
+
+wire_struct!(JoinTicket <=> v1::JoinTicket {
+    digest,
+    role,
+    expires_at,
+    is_single_use,
+    used_by with EmptyIsNone,
+});
+
+wire_struct!(infallible ApprovedImage <=> v1::ApprovedImage {
+    name,
+    digest,
+});
+
+same_variants!(RotationPhase, v1::RotationPhase, Trusting, Reissuing, Retiring);

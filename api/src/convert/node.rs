@@ -30,6 +30,7 @@ wire_struct!(Node <=> v1::Node {
     status,
     manager,
     key_digest with EmptyIsNone,
+    root_step,
 });
 
 wire_struct!(NodeSpec <=> v1::NodeSpec {

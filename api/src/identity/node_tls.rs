@@ -15,7 +15,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::danger::ClientCertVerifier,
     version::TLS13,
 };
 use std::sync::Arc;
@@ -24,9 +24,7 @@ use std::sync::Arc;
 pub(crate) fn node_client_config(
     credentials: &Arc<LiveCredentials>,
 ) -> Result<Arc<ClientConfig>, IdentityError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(credentials.roots()?, provider())
-        .build()
-        .map_err(IdentityError::Verifier)?;
+    let verifier = Arc::clone(credentials);
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(IdentityError::Tls)?

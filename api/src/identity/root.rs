@@ -12,6 +12,9 @@ use shoal_core::model::{ClusterId, WallTime};
 use std::{fmt, time::Duration};
 use zeroize::Zeroizing;
 
+/// The cluster's ID follows it in a root's common name.
+const NAME_PREFIX: &str = "Shoal cluster ";
+
 /// A root certificate with its private key.
 pub struct Root {
     certificate_pem: String,
@@ -23,7 +26,7 @@ impl Root {
     pub fn generate(cluster: &ClusterId, now: WallTime) -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IdentityError::Generate)?;
         let mut name = DistinguishedName::new();
-        name.push(DnType::CommonName, format!("Shoal cluster {cluster}"));
+        name.push(DnType::CommonName, format!("{NAME_PREFIX}{cluster}"));
         let mut params = CertificateParams::default();
         params.distinguished_name = name;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -91,6 +94,32 @@ pub(super) fn parse_csr(csr_pem: &str) -> Result<CertificateSigningRequestParams
 pub fn root_digest(root_pem: &str) -> Result<[u8; 32], IdentityError> {
     let der = certificate_from_pem(root_pem, "a root certificate")?;
     Ok(Sha256::digest(der.as_ref()).into())
+}
+
+/// Returns `root_digest` as users see it.
+pub fn fingerprint(root_pem: &str) -> Result<String, IdentityError> {
+    root_digest(root_pem).map(hex::encode)
+}
+
+pub fn parse_fingerprint(text: &str) -> Result<[u8; 32], &'static str> {
+    hex::FromHex::from_hex(text.trim()).or(Err(
+        "expected the 64 hexadecimal digits that `shoal cluster ca --fingerprint` prints",
+    ))
+}
+
+/// Returns whether a cluster's root has signed this chain for a holder outside that cluster. Only a stolen key does that.
+pub fn poses_as_foreign(chain: &[impl AsRef<[u8]>]) -> bool {
+    let holder = chain.first().and_then(|it| Identity::from_der(it.as_ref()).ok());
+    chain
+        .iter()
+        .filter_map(|it| super::peer::parse(it.as_ref()).ok())
+        .any(|certificate| {
+            let mut issuers = certificate
+                .issuer()
+                .iter_common_name()
+                .filter_map(|it| it.as_str().ok()?.strip_prefix(NAME_PREFIX));
+            issuers.any(|cluster| holder.as_ref().is_none_or(|it| it.cluster.as_str() != cluster))
+        })
 }
 
 /// Returns the backdated start of validity for a certificate issued at `now`, in Unix seconds.

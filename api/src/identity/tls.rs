@@ -4,7 +4,7 @@
 //! none; the access table limits what such callers may do. A foreign or expired certificate fails the
 //! handshake. A renewed certificate applies from the next handshake.
 
-use super::{ANY_MANAGER, Credentials, IdentityError, certificate_from_pem};
+use super::{ANY_MANAGER, IdentityError, LiveCredentials};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
     SignatureScheme,
@@ -13,79 +13,17 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier},
-    sign::CertifiedKey,
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::{ResolvesServerCert, danger::ClientCertVerifier},
     version::TLS13,
 };
 use sha2::{Digest, Sha256};
 use shoal_core::model::ClusterId;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use subtle::ConstantTimeEq;
 
 /// HTTP/2, as required by gRPC.
 pub(super) const ALPN: &[u8] = b"h2";
-
-/// A key and certificate for TLS that can be replaced in place on renewal.
-#[derive(Debug)]
-pub struct LiveCredentials {
-    current: RwLock<Arc<CertifiedKey>>,
-    root: CertificateDer<'static>,
-}
-
-impl LiveCredentials {
-    pub fn new(credentials: &Credentials) -> Result<Arc<Self>, IdentityError> {
-        Ok(Arc::new(Self {
-            current: RwLock::new(Arc::new(certified_key(credentials)?)),
-            root: certificate_from_pem(&credentials.root_pem, "a root certificate")?,
-        }))
-    }
-
-    /// Presents `credentials` from the next handshake on. The trusted root is unchanged.
-    pub fn replace(&self, credentials: &Credentials) -> Result<(), IdentityError> {
-        let renewed = Arc::new(certified_key(credentials)?);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = renewed;
-        Ok(())
-    }
-
-    fn current(&self) -> Arc<CertifiedKey> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, IdentityError> {
-        root_store(self.root.clone())
-    }
-}
-
-impl ResolvesServerCert for LiveCredentials {
-    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current())
-    }
-}
-
-impl ResolvesClientCert for LiveCredentials {
-    fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.current())
-    }
-
-    fn has_certs(&self) -> bool {
-        true
-    }
-}
-
-/// Returns the key with its chain. The chain includes the root, so that a joining node can find the root it
-/// has pinned.
-fn certified_key(credentials: &Credentials) -> Result<CertifiedKey, IdentityError> {
-    let chain = vec![
-        certificate_from_pem(&credentials.certificate_pem, "a certificate")?,
-        certificate_from_pem(&credentials.root_pem, "a root certificate")?,
-    ];
-    let key =
-        PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes()).or(Err(IdentityError::NotPem {
-            what: "a private key",
-        }))?;
-    CertifiedKey::from_der(chain, key, &provider()).map_err(IdentityError::Tls)
-}
 
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -99,14 +37,10 @@ pub(super) fn root_store(root: CertificateDer<'static>) -> Result<Arc<RootCertSt
 
 /// Returns the TLS config of a node's server.
 pub fn server_config(credentials: &Arc<LiveCredentials>) -> Result<Arc<ServerConfig>, IdentityError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(credentials.roots()?, provider())
-        .allow_unauthenticated()
-        .build()
-        .map_err(IdentityError::Verifier)?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(IdentityError::Tls)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::clone(credentials) as Arc<dyn ClientCertVerifier>)
         .with_cert_resolver(Arc::clone(credentials) as Arc<dyn ResolvesServerCert>);
     config.alpn_protocols = vec![ALPN.to_vec()];
     // Disable session resumption: a resumed session would keep the identity of a certificate that has since
@@ -121,7 +55,8 @@ pub fn client_config(credentials: &Arc<LiveCredentials>) -> Result<Arc<ClientCon
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(IdentityError::Tls)?
-        .with_root_certificates(credentials.roots()?)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::clone(credentials) as Arc<dyn ServerCertVerifier>)
         .with_client_cert_resolver(Arc::clone(credentials) as Arc<dyn ResolvesClientCert>);
     config.alpn_protocols = vec![ALPN.to_vec()];
     Ok(Arc::new(config))

@@ -33,6 +33,14 @@ impl JoinToken {
         })
     }
 
+    /// Returns a token without a secret, which only selects the root to trust.
+    pub fn pinning(root_digest: [u8; 32]) -> Self {
+        Self {
+            root_digest,
+            secret: String::new(),
+        }
+    }
+
     /// Returns the digest of the only root CA to trust.
     pub fn root_digest(&self) -> [u8; 32] {
         self.root_digest

@@ -36,6 +36,7 @@ fn node() -> Node {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     }
 }
 

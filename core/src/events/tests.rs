@@ -106,6 +106,7 @@ fn node(ids: &mut IdGen) -> Node {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     }
 }
 

@@ -141,6 +141,15 @@ pub struct ClusterStatus {
     pub alerts: BTreeMap<String, AlertReceiver>,
     #[serde(default)]
     pub addresses: BTreeMap<std::net::IpAddr, super::FloatingAddress>,
+    #[serde(default)]
+    pub trust: super::Trust,
+}
+
+impl ClusterStatus {
+    /// Returns the roots to trust as PEM, starting with the one that signs.
+    pub fn roots(&self) -> String {
+        self.root_certificate.clone() + self.trust.rotation.as_ref().map_or("", |it| &it.other_root)
+    }
 }
 
 /// The state of a restored cluster in which no task starts or ends and nothing is backed up.

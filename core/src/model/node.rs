@@ -27,6 +27,9 @@ pub struct Node {
     /// SHA-256 of the node's public key (its SubjectPublicKeyInfo), which authenticates the node after its
     /// certificate has expired. `None` until the node has connected to a manager whose version records keys.
     pub key_digest: Option<[u8; 32]>,
+    /// The last `Trust::root_step` for which the node has stored its certificate and roots.
+    #[serde(default)]
+    pub root_step: u64,
 }
 
 impl Node {

@@ -3,7 +3,7 @@
 use super::{Observations, Problem, Subject};
 use crate::{
     calendar::format_utc,
-    model::{CredentialKind, User, WallTime},
+    model::{CredentialKind, NodeState, User, WallTime},
     store::StoreView,
 };
 use std::time::Duration;
@@ -12,8 +12,13 @@ use std::time::Duration;
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
 const NOTICE_FRACTION: u32 = 6;
 
+/// A rotation of the root CA takes seconds unless a node holds it up.
+const ROTATION_TIME: Duration = Duration::from_secs(60);
+
 pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
     let mut problems = Vec::from_iter(view.users().flat_map(|user| of_user(user, seen.wall)));
+    problems.extend(stalled_rotation(view, seen.wall));
+    problems.extend(left_behind(view));
     if let Some(cluster) = view
         .cluster()
         .filter(|_| !crate::certificates::hosts(view).is_empty())
@@ -47,6 +52,35 @@ pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+fn stalled_rotation(view: &StoreView, now: WallTime) -> Option<Problem> {
+    let rotation = view.cluster()?.status.trust.rotation.as_ref()?;
+    let node = *crate::trust::awaited_nodes(view)?.first()?;
+    (now.since(rotation.started_at) > ROTATION_TIME).then(|| {
+        let cause = format!("the rotation of the root CA waits for node {}", node.name());
+        Subject::Cluster.has(
+            "root-rotation",
+            cause,
+            "repair or remove the node, or run `shoal cluster ca --rotate --skip-down`",
+        )
+    })
+}
+
+/// Reports the nodes that have no certificate from the current root.
+fn left_behind(view: &StoreView) -> impl Iterator<Item = Problem> {
+    let step = crate::trust::root_step(view);
+    view.nodes()
+        .filter(move |it| {
+            it.status.state != NodeState::Ready && it.description.is_some() && it.root_step + 1 < step
+        })
+        .map(|node| {
+            Subject::Node(node.name().to_owned()).has(
+                "old-root",
+                "it has missed a rotation of the root CA",
+                "run the command that `shoal cluster join-token worker` prints on it",
+            )
+        })
 }
 
 /// Reports a user's last certificate and last token before they expire, unless they were issued for a short time.

@@ -172,6 +172,7 @@ pub(super) fn rotate_join_token(tx: &mut Transaction<'_>, role: Role) -> PlanRes
     let mut cluster = Cluster::clone(cluster);
     // 25 characters of base 36: 129 bits.
     let secret = RequestId::mint(tx.ids).to_string();
+    cluster.status.trust.tickets.retain(|it| it.role != role);
     let tokens = &mut cluster.status.join_tokens;
     match role {
         Role::Worker => tokens.worker = secret,

@@ -269,6 +269,7 @@ fn bootstrap_request() -> Request {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     };
     Request::Bootstrap {
         cluster: Box::new(cluster),

@@ -56,6 +56,8 @@ pub(crate) const SINGLE_FAMILY_PORTS: u32 = 18;
 /// Floating addresses, hooks, and the options of routes.
 pub const SITES: u32 = 18;
 pub const MIRRORS: u32 = 18;
+/// Rotations of the root CA, limited join tokens and approved images.
+pub const TRUST: u32 = 18;
 
 /// Node conditions and alerts.
 pub(crate) const HEALTH: u32 = 18;

@@ -158,6 +158,7 @@ fn node(n: usize, flavour: usize) -> Node {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     }
 }
 

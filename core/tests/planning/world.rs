@@ -696,6 +696,7 @@ pub(crate) fn node(ids: &mut IdGen, hostname: &str) -> (Node, NodeDescription) {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     };
     let description = NodeDescription {
         hostname: hostname.to_owned(),

@@ -450,5 +450,6 @@ pub(super) fn node(id: NodeId, role: Role) -> Node {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     }
 }

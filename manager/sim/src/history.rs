@@ -117,6 +117,7 @@ impl History {
             check_event(event)?;
             if event.index == view.index() {
                 promises::check_event(view, event)?;
+                crate::trust::check_event(view, event)?;
             }
             if let Object::Task(task) = &event.object {
                 slots.insert((task.service.clone(), task.slot.clone()));

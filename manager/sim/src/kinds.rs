@@ -3,7 +3,7 @@
 //! The match is exhaustive, so a new kind does not compile until it is listed. A long run fails if a generated kind was
 //! never accepted.
 
-use shoal_core::request::{AutomationChange, Request, RoutingChange, VolumeChange};
+use shoal_core::request::{AutomationChange, Request, RoutingChange, TrustChange, VolumeChange};
 
 macro_rules! kinds {
     (generated { $($name:ident: $pattern:pat,)* } excluded { $($other:pat => $reason:literal,)* }) => {
@@ -65,10 +65,13 @@ kinds! {
         Retire: Request::Retire { .. },
         RemoveNode: Request::RemoveNode { .. },
         FinalizeUpgrade: Request::FinalizeUpgrade,
+        RotateRoot: Request::ChangeTrust(TrustChange::Rotate { .. } | TrustChange::Confirm { .. } | TrustChange::Advance),
     }
     excluded {
         Request::ImportContainers(_) | Request::ConvertCluster { .. } => "a run has one cluster, so no node can change clusters",
         Request::ChangeMirror { .. } | Request::WithMirrors { .. } => "`mirrors` simulates their protocol against a model of DRBD",
+        Request::ChangeTrust(TrustChange::AddTicket(_) | TrustChange::Join { .. } | TrustChange::Approve(_))
+            => "the simulated nodes need no tokens and have no images",
         Request::ResumeCluster => "the simulator does not restore cluster backups",
         Request::ChangeVolumes(VolumeChange::Forget { .. }) => "it gives up data, which the checks would report as lost",
         Request::ChangeVolumes(VolumeChange::Configure { .. } | VolumeChange::MarkLate { .. } | VolumeChange::RemoveOperations(_))

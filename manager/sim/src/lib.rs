@@ -21,6 +21,7 @@ mod rng;
 #[cfg(test)]
 mod tests;
 mod trace;
+mod trust;
 mod worker;
 mod world;
 

@@ -7,6 +7,7 @@ mod backup;
 mod network;
 mod payload;
 mod routing;
+mod trust;
 mod user;
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -186,6 +187,7 @@ impl ValueGen {
                     .list(|d| (d.address(), d.floating_address()))
                     .into_iter()
                     .collect(),
+                trust: self.trust(),
             },
         }
     }
@@ -283,6 +285,7 @@ impl ValueGen {
                 entry_version: d.number_u32(),
             }),
             key_digest: self.maybe(|d| d.random.random()),
+            root_step: self.number(),
         }
     }
 

@@ -506,6 +506,7 @@ fn node(id: &NodeId, address: &str, state: NodeState) -> Node {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Each rejection is checked by the text that tells the user what to do.
 
+mod trust;
+
 use super::*;
 
 struct Nodes {

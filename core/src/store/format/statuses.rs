@@ -75,6 +75,7 @@ impl Format {
             incarnations,
             alerts,
             addresses,
+            trust,
         } = status;
         self.since(BACKUPS, backup);
         self.since(BACKUPS, backup_warnings);
@@ -82,6 +83,7 @@ impl Format {
         self.since(ROUTES, acme_account);
         self.since(DATA_IDENTITIES, incarnations);
         self.since(HEALTH, alerts);
+        self.since(super::TRUST, trust);
         self.since(super::SITES, addresses);
         self.backup_status(backup);
     }
@@ -95,7 +97,9 @@ impl Format {
             status,
             manager: _,
             key_digest: _,
+            root_step,
         } = node;
+        self.since(super::TRUST, root_step);
         let NodeStatus {
             state: _,
             message: _,

@@ -37,6 +37,9 @@ impl World {
             match may_finalise && self.rng.chance(300) {
                 _ if self.faults_stopped => None,
                 true => Some(Request::FinalizeUpgrade),
+                false if !upgrade::is_pending(&view) && self.rng.chance(700) => {
+                    Some(crate::trust::request(&view, &mut self.rng))
+                }
                 false => administrator::request(&view, &mut self.rng),
             }
         });
