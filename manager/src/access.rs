@@ -16,7 +16,7 @@ mod token;
 
 pub(crate) use first_message::peek_message;
 pub use layer::{AccessLayer, REQUEST_ID};
-pub(crate) use layer::{guarded, handle_call};
+pub(crate) use layer::{guarded, handle_call, peer};
 pub(crate) use on_behalf::ON_BEHALF_OF;
 pub(crate) use revocation::user_rights;
 pub(crate) use scope::CallScope;

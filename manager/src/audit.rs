@@ -8,6 +8,7 @@ mod describe;
 mod files;
 mod merge;
 mod service;
+mod socket;
 
 use crate::{driver::DriverHandle, transport::ManagerAddresses};
 pub(crate) use call::AuditedCall;
@@ -15,6 +16,7 @@ pub(crate) use describe::reads_request;
 use files::AuditFiles;
 use shoal_api::{call::Managers, v1::AuditRecord};
 use shoal_core::model::NodeId;
+pub use socket::audit_socket_call;
 use std::{
     collections::BTreeMap,
     io,

@@ -6,8 +6,10 @@
 //! signatures from them.
 
 pub(crate) mod cfssl;
+mod rotator;
 
 pub use cfssl::ExternalCaError;
+pub(crate) use rotator::RootRotator;
 
 use crate::{
     driver::DriverHandle,
@@ -54,11 +56,11 @@ impl CertificateAuthority {
         }
     }
 
-    /// Returns the cluster id and the root certificate.
+    /// Returns the cluster id and the trusted roots.
     pub fn cluster(&self) -> Result<(ClusterId, String), AuthorityError> {
         let view = self.handle.view();
         let cluster = view.cluster().ok_or(AuthorityError::NoCluster)?;
-        Ok((cluster.id.clone(), cluster.status.root_certificate.clone()))
+        Ok((cluster.id.clone(), cluster.status.roots()))
     }
 
     /// Returns the role that a token currently grants, or `None` if it is invalid. Both secrets are always
@@ -99,6 +101,30 @@ impl CertificateAuthority {
         }
         let root = self.root(&cluster.status.root_certificate, &cluster.status.sealed_root_key)?;
         Ok(root.issue(csr, identity, now, cluster.spec.certificate_life)?)
+    }
+
+    /// Like `issue`, for a certificate that must end with an earlier one. An external CA would choose its own lifetime.
+    pub(crate) fn issue_until(
+        &self,
+        csr: &str,
+        identity: &Identity,
+        now: WallTime,
+        end: WallTime,
+    ) -> Result<String, AuthorityError> {
+        let view = self.handle.view();
+        let status = &view.cluster().ok_or(AuthorityError::NoCluster)?.status;
+        Ok(self
+            .root(&status.root_certificate, &status.sealed_root_key)?
+            .issue(csr, identity, now, end.since(now))?)
+    }
+
+    /// Generates another root, and returns its certificate and its encrypted key.
+    pub(crate) fn generate_root(&self, now: WallTime) -> Result<(String, Vec<u8>), AuthorityError> {
+        let root = Root::generate(&self.cluster()?.0, now)?;
+        Ok((
+            root.certificate_pem().to_owned(),
+            self.key.seal(root.key_pem().as_bytes()),
+        ))
     }
 
     fn root(&self, certificate: &str, sealed: &[u8]) -> Result<Arc<Root>, AuthorityError> {

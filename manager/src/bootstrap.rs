@@ -295,6 +295,7 @@ pub(crate) fn first_node(
             entry_version: ENTRY_VERSION,
         }),
         key_digest: None,
+        root_step: 0,
     }
 }
 

@@ -42,6 +42,7 @@ mod transport;
 mod volumes;
 
 pub use acme::route_certificates;
+pub use audit::audit_socket_call;
 pub use bootstrap::{BootstrapConfig, BootstrapError, BootstrappedCluster, PoolsError, RequestedPools};
 pub use joining::prepare_joining;
 pub use manager::{Manager, ManagerConfig, StartError};

@@ -16,7 +16,7 @@ use crate::{
     acme::Renewals,
     alerts::AlertSender,
     audit::{AuditLog, AuditMember},
-    authority::CertificateAuthority,
+    authority::{CertificateAuthority, RootRotator},
     backup::{self, ClusterBackups, ImageCollector},
     bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
     dedicated::DedicatedThread,
@@ -192,7 +192,7 @@ impl Manager {
     ) -> Result<Self, StartError> {
         let (cluster, node) = own_identity(&config.credentials)?;
         let opened = open_blocking(&config, &cluster).await?;
-        let tls = server_config(&config.live)?;
+        let tls = (server_config(&config.live)?, Arc::clone(&config.live));
         let managers = Managers::new(config.managers.clone(), &config.live, &cluster)?;
         let key_digest = config.credentials.key_digest()?;
         let raft_id = opened.member.raft_id;
@@ -469,6 +469,7 @@ impl Components {
             },
         ));
         tasks.spawn(announcer.run());
+        tasks.spawn(supervise(&self.handle, RootRotator(self.handle.clone())));
         tasks.spawn(supervise(&self.handle, self.volumes.clone()));
         let replicator = ImageReplicator {
             handle: self.handle.clone(),

@@ -307,6 +307,7 @@ mod tests {
                 entry_version: 0,
             }),
             key_digest: None,
+            root_step: 0,
         }
     }
 

@@ -310,7 +310,7 @@ async fn issue_credentials(
         let request = ExternalRequest::new(&key.csr_pem, &identity, now)?;
         cfssl::sign(&cluster.spec.external_cas, root_pem, None, &request).await?
     };
-    Ok(key.into_credentials(certificate, root_pem.clone()))
+    Ok(key.into_credentials(certificate, cluster.status.roots()))
 }
 
 fn write_directory(

@@ -3,6 +3,7 @@
 //! Each RPC declares its route in the proto. This layer sits between the access guard and the services, so a
 //! service need not know whether its manager is the leader.
 
+mod approval;
 mod leader;
 mod node;
 mod relay;
@@ -67,7 +68,10 @@ impl Router {
 
     async fn dispatch<S>(self, inner: S, request: Request<Body>) -> Response<Body>
     where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
+        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
+            + Clone
+            + Send
+            + 'static,
     {
         let path = request.uri().path();
         let caller = request.extensions().get::<Caller>();
@@ -85,6 +89,9 @@ impl Router {
                 Ok(_) => call_local(inner, request).await,
                 Err(error) => read_error_status(&error).into_http(),
             },
+            Some(Route::Node) if approval::names_images(path) => {
+                self.clone().route_and_approve(inner, request).await
+            }
             Some(Route::Node) => self.0.nodes.route(request).await,
             Some(Route::Leader | Route::Here) | None => call_local(inner, request).await,
         };

@@ -1,7 +1,7 @@
 //! The manager's listener: TLS 1.3 on each connection, then gRPC.
 //!
 //! The caller owns the socket. Handshakes run concurrently, limited in number and duration, so that a silent
-//! or slow peer cannot block others. A connection ends when its credential expires or is revoked.
+//! or slow peer cannot block others. A connection ends when its credential expires, is revoked or loses its root.
 
 mod limits;
 #[cfg(test)]
@@ -13,7 +13,7 @@ use crate::{
 };
 use futures::future::{BoxFuture, FutureExt as _, MaybeDone, maybe_done};
 use limits::{ANONYMOUS_LIFETIME, ConnectionExpiry, ConnectionLimits, ConnectionSlot};
-use shoal_api::identity::{Identity, Principal, Validity};
+use shoal_api::identity::{Identity, LiveCredentials, Principal, RootWatch, Validity};
 use shoal_core::model::Role;
 use std::{
     fmt, io,
@@ -87,7 +87,7 @@ impl ReadyQueues {
 /// Accepts connections until shutdown.
 pub fn accept(
     listener: TcpListener,
-    mut config: Arc<rustls::ServerConfig>,
+    (mut config, live): (Arc<rustls::ServerConfig>, Arc<LiveCredentials>),
     guard: Arc<AccessGuard>,
     shutdown: CancellationToken,
 ) -> Incoming {
@@ -103,7 +103,7 @@ pub fn accept(
     tokio::spawn(async move {
         let accepting = accept_all(
             listener,
-            acceptor,
+            (acceptor, live),
             guard,
             handshakes,
             ReadyQueues { raft, others },
@@ -118,7 +118,7 @@ pub fn accept(
 
 async fn accept_all(
     listener: TcpListener,
-    acceptor: TlsAcceptor,
+    (acceptor, live): (TlsAcceptor, Arc<LiveCredentials>),
     guard: Arc<AccessGuard>,
     handshakes: Arc<Semaphore>,
     ready: ReadyQueues,
@@ -140,9 +140,14 @@ async fn accept_all(
             continue;
         };
         let (acceptor, ready, limits) = (acceptor.clone(), ready.clone(), limits.clone());
-        let guard = Arc::clone(&guard);
+        let (guard, roots) = (Arc::clone(&guard), live.watch_roots());
         tokio::spawn(async move {
-            match timeout(HANDSHAKE_TIMEOUT, handshake(acceptor, socket, &limits, guard)).await {
+            match timeout(
+                HANDSHAKE_TIMEOUT,
+                handshake(acceptor, socket, &limits, guard, roots),
+            )
+            .await
+            {
                 Ok(Ok(connection)) => ready.push(connection).await,
                 Ok(Err(error)) => tracing::debug!(%from, %error, "TLS handshake failed"),
                 Err(_elapsed) => tracing::debug!(%from, "TLS handshake timed out"),
@@ -157,6 +162,7 @@ async fn handshake(
     socket: TcpStream,
     limits: &ConnectionLimits,
     guard: Arc<AccessGuard>,
+    roots: RootWatch,
 ) -> io::Result<Connection> {
     socket.set_nodelay(true)?;
     let stream = acceptor.accept(socket).await?;
@@ -184,8 +190,10 @@ async fn handshake(
         address,
         bearer: watch::Sender::new(None),
     };
-    let ended = match expiry {
-        Some(expiry) => certified_lifetime(guard, peer, expiry, slot).boxed(),
+    let ended = match expiry.zip(presented) {
+        Some((expiry, der)) => {
+            certified_lifetime(guard, peer, expiry, roots.distrusted(der.clone()), slot).boxed()
+        }
         None => anonymous_lifetime(guard, info.bearer.subscribe(), limits.clone(), slot).boxed(),
     };
     Ok(Connection {
@@ -199,6 +207,7 @@ async fn certified_lifetime(
     guard: Arc<AccessGuard>,
     peer: Peer,
     mut expiry: ConnectionExpiry,
+    distrusted: impl Future<Output = ()>,
     _slot: ConnectionSlot,
 ) {
     let expired = std::future::poll_fn(|cx| {
@@ -210,6 +219,7 @@ async fn certified_lifetime(
     });
     tokio::select! {
         () = expired => {}
+        () = distrusted => {}
         () = guard.revoked(&peer) => {}
     }
 }

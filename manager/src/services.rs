@@ -78,11 +78,15 @@ fn invalid(message: String) -> Status {
 /// Returns the cluster without the secrets that only managers may see: the root key, the unlock key, the
 /// ACME account, the receivers of alerts and the join secrets.
 fn redact_cluster(cluster: &Cluster) -> Cluster {
+    let mut trust = cluster.status.trust.clone();
+    trust.tickets.clear();
+    trust.rotation.iter_mut().for_each(|it| it.sealed_key.clear());
     Cluster {
         status: ClusterStatus {
             sealed_root_key: Vec::new(),
             unlock_key: String::new(),
             acme_account: None,
+            trust,
             alerts: [].into(),
             join_tokens: shoal_core::model::JoinTokens::default(),
             ..cluster.status.clone()

@@ -74,6 +74,7 @@ impl BootstrapService {
         let token = token.map(|token| token.parse()).transpose();
         let token = token.map_err(|error| Malformed::new("token", error))?;
         let reconnect = Reconnect {
+            renewed: None,
             managers: request.managers,
             listen: addresses.listen,
             // Pass on only an address from the request itself. The daemon's `advertise` setting was already

@@ -1,7 +1,7 @@
 //! The node's identity on disk: `<state>/node/` with the key, certificate, root certificate and `node.json`.
 //!
 //! `node.json` is written last; without it the node is not a member, whatever other files exist. Renewal
-//! keeps the key, so it replaces only the certificate file. With autolock the key is encrypted (see
+//! keeps the key, so it replaces only the certificates. With autolock the key is encrypted (see
 //! `key_file`).
 
 use crate::files::{FileError, read_file, write_file};
@@ -242,9 +242,10 @@ impl Identity {
         Ok(())
     }
 
-    /// Writes a renewed certificate.
+    /// Writes a renewed certificate, and then the roots. In a rotation, the stored roots already include its issuer.
     pub fn save_certificate(&self, dir: &Path) -> Result<(), IdentityError> {
         write_file(&dir.join("cert.pem"), self.credentials.certificate_pem.as_bytes())?;
+        write_file(&dir.join("ca.pem"), self.credentials.root_pem.as_bytes())?;
         Ok(())
     }
 
@@ -266,7 +267,6 @@ impl Identity {
     }
 
     fn save_credentials(&self, dir: &Path) -> Result<(), IdentityError> {
-        write_file(&dir.join("ca.pem"), self.credentials.root_pem.as_bytes())?;
         self.save_key(dir, self.unlock_key.as_ref())?;
         self.save_certificate(dir)
     }

@@ -5,6 +5,7 @@
 
 mod address;
 pub mod args;
+mod audit;
 mod bootstrap;
 pub mod config;
 pub mod core_dump;

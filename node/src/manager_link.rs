@@ -59,6 +59,12 @@ impl ManagerLink {
         })
     }
 
+    /// Returns a channel to the session's manager, for the daemon's own calls.
+    pub(crate) async fn channel(mut self) -> Result<Channel, String> {
+        let address = self.session_address().await?;
+        self.shared_channel(&address).await
+    }
+
     async fn send(mut self, request: Request<Body>) -> Result<Response<Body>, String> {
         let address = self.session_address().await?;
         let path = request.uri().path();

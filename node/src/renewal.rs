@@ -1,7 +1,7 @@
 //! Renews the node's certificate at a random time between 50% and 80% of its lifetime.
 //!
 //! The request is authenticated with the old certificate and keeps the same key, which also wraps the
-//! manager's data key. A renewal therefore replaces a single file atomically.
+//! manager's data key. Each step of a root CA's rotation causes a renewal too.
 
 use crate::identity::Identity;
 use crate::key_file::UnlockKey;
@@ -13,7 +13,7 @@ use shoal_core::error_chain;
 use shoal_core::model::Role;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::timeout;
-use tonic::service::Routes;
+use tonic::{service::Routes, transport::Channel};
 
 /// Longest single sleep, so that a wall clock change or a suspend is noticed soon.
 const MAX_SLEEP: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ impl From<tonic::Status> for RenewalError {
 }
 
 /// The result of a renewal.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Renewed {
     pub(crate) credentials: Credentials,
     /// The node's current role according to the cluster.
@@ -56,6 +56,7 @@ pub(crate) struct Renewed {
     /// Raft IDs of the cluster's managers, including those about to become members.
     pub(crate) members: Vec<u64>,
     pub(crate) epoch: u64,
+    pub(crate) root_step: u64,
 }
 
 /// Requests a new certificate from any manager. `local` is the manager on this node, if any.
@@ -78,7 +79,38 @@ pub(crate) async fn renew(
     let response = timeout(RENEW_TIMEOUT, call)
         .await
         .or(Err(RenewalError::Timeout))??;
-    Ok(Renewed {
+    Ok(parse_response(key, response))
+}
+
+/// Requests a certificate with the node's key alone, from managers whose root this node does not have.
+pub(crate) async fn renew_with_key(identity: &Identity, channel: Channel) -> Result<Renewed, RenewalError> {
+    let key = NewKey::from_existing(&identity.credentials.key_pem)?;
+    let request = v1::ReadmitRequest {
+        node_id: identity.membership.node.to_string(),
+        csr: key.csr_pem.clone(),
+    };
+    let response = timeout(RENEW_TIMEOUT, CaClient::new(channel).readmit(request))
+        .await
+        .or(Err(RenewalError::Timeout))??;
+    Ok(parse_response(key, response.into_inner()))
+}
+
+/// Reports that the node has stored the result of a renewal.
+pub(crate) async fn confirm_roots(managers: &Managers, root_step: u64) -> Result<(), RenewalError> {
+    let call = async {
+        CaClient::new(managers.connect().await?.channel)
+            .confirm_roots(v1::ConfirmRootsRequest { root_step })
+            .await?;
+        Ok(())
+    };
+    timeout(RENEW_TIMEOUT, call)
+        .await
+        .or(Err(RenewalError::Timeout))?
+}
+
+fn parse_response(key: NewKey, response: v1::RenewResponse) -> Renewed {
+    Renewed {
+        root_step: response.root_step,
         role: match response.role() {
             v1::Role::Manager => Role::Manager,
             v1::Role::Worker | v1::Role::Unspecified => Role::Worker,
@@ -88,7 +120,7 @@ pub(crate) async fn renew(
         epoch: response.epoch,
         unlock_key: UnlockKey::from_cluster(&response.unlock_key),
         members: response.managers.iter().map(|manager| manager.raft_id).collect(),
-    })
+    }
 }
 
 /// Renews a certificate outside its validity period. Managers reject connections that present one, so the node proves its

@@ -7,10 +7,10 @@ use crate::manager_link::ManagerLink;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use shoal_api::convert::{Details, status};
-use shoal_api::v1::ErrorCode;
+use shoal_api::v1::{AuditRecord, ErrorCode};
 use std::convert::Infallible;
 use std::task::{Context, Poll};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Service, ServiceExt};
@@ -59,6 +59,7 @@ pub(crate) struct SocketRouter {
     node_routes: Routes,
     route: watch::Receiver<ManagerRoute>,
     link: watch::Receiver<Option<ManagerLink>>,
+    audit: mpsc::Sender<AuditRecord>,
 }
 
 impl SocketRouter {
@@ -70,6 +71,7 @@ impl SocketRouter {
         Self {
             node_routes,
             route,
+            audit: crate::audit::start(link.clone()),
             link,
         }
     }
@@ -106,7 +108,12 @@ where
         if node_services.iter().any(|service| path.starts_with(service))
             && !request.headers().contains_key(NODE_HEADER)
         {
-            return Box::pin(self.node_routes.clone().oneshot(request));
+            let response = shoal_manager::audit_socket_call(
+                self.node_routes.clone(),
+                request.map(Body::new),
+                self.audit.clone(),
+            );
+            return Box::pin(async move { Ok(response.await) });
         }
         if matches!(route, ManagerRoute::Worker)
             && ManagerLink::serves(path)

@@ -24,6 +24,8 @@ pub enum Membership {
         addresses: Vec<v1::NodeAddress>,
         /// The versions of the mirrors that list this node.
         mirrors: std::collections::BTreeMap<String, u64>,
+        /// A step of the root CA's rotation that the node has not confirmed, or 0.
+        due_root_step: u64,
     },
     Removed {
         reason: String,
@@ -67,6 +69,7 @@ impl TryFrom<v1::Membership> for Membership {
             serves_dashboard: message.serves_dashboard,
             addresses: message.addresses,
             mirrors: message.mirrors,
+            due_root_step: message.due_root_step,
         })
     }
 }
@@ -115,6 +118,7 @@ mod tests {
             managers: Vec::new(),
             serves_dashboard: false,
             mirrors: [].into(),
+            due_root_step: 0,
             addresses: Vec::new(),
         };
         let mut known = Membership::Unknown;

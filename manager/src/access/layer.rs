@@ -186,7 +186,7 @@ fn tag_response<Out: Default>(mut response: Response<Out>, request_id: &str, pat
     response
 }
 
-fn peer<In>(request: &Request<In>) -> Peer {
+pub(crate) fn peer<In>(request: &Request<In>) -> Peer {
     let connection = request.extensions().get::<ConnectionInfo>();
     if let Some(peer) = connection.map(|it| &it.peer).or(request.extensions().get()) {
         return peer.clone();

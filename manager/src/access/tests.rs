@@ -126,6 +126,7 @@ async fn add_worker(manager: &TestManager, id: &NodeId) {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     };
     let write = Write::AddNode {
         node: Box::new(node),

@@ -13,12 +13,34 @@ use shoal_api::{
     convert::error_details,
     v1::{AuditRecord, ErrorCode},
 };
+use shoal_core::store::StoreView;
 use std::net::IpAddr;
+use tokio::sync::mpsc;
 use tonic::{Code, Status, body::Body};
+
+/// Where the records of a call go.
+pub(super) enum Destination {
+    Log(AuditLog),
+    /// A node's queue for a manager.
+    Queue(mpsc::Sender<AuditRecord>),
+}
+
+impl Destination {
+    fn append(&self, record: AuditRecord) {
+        match self {
+            Self::Log(log) => log.append(record),
+            Self::Queue(queue) => {
+                if let Err(error) = queue.try_send(record) {
+                    tracing::warn!(record = ?error.into_inner(), "too many audit records wait for a manager; dropping one");
+                }
+            }
+        }
+    }
+}
 
 /// A call in progress.
 pub(crate) struct AuditedCall {
-    log: AuditLog,
+    log: Destination,
     record: AuditRecord,
     /// False if the call is recorded only when it is refused.
     is_recorded: bool,
@@ -46,33 +68,40 @@ impl AuditLog {
         address: Option<IpAddr>,
         message: &[u8],
     ) -> AuditedCall {
-        let (view, call) = (self.member.handle.view(), path.trim_start_matches("/shoal.v1."));
-        let record = AuditRecord {
-            id: record_id(),
-            wall: wall_now().0,
-            user: describe::caller(&view, peer),
-            credential: peer
-                .user()
-                .and_then(|(_, digest)| Some(hex::encode(&digest?[..6])))
-                .unwrap_or_default(),
-            address: address.map(|it| it.to_string()).unwrap_or_default(),
-            call: describe::sanitize(call),
-            object: describe::objects(&view, path, message),
-            result: UNKNOWN.to_owned(),
-            details: describe::sanitize(&describe::request(&view, call, message).unwrap_or_default()),
-            manager: describe::node_name(&view, &self.member.node),
-        };
-        AuditedCall {
-            log: self.clone(),
-            record,
-            is_recorded: recorded_fields(path).is_some(),
-            is_public: allowed(path).is_some_and(|roles| roles.contains(&Access::Anyone)),
-            has_begun: false,
-        }
+        let view = self.member.handle.view();
+        let mut call = AuditedCall::new(Destination::Log(self.clone()), &view, path, peer, message);
+        call.record.address = address.map(|it| it.to_string()).unwrap_or_default();
+        call.record.manager = describe::node_name(&view, &self.member.node);
+        call
     }
 }
 
 impl AuditedCall {
+    pub(super) fn new(log: Destination, view: &StoreView, path: &str, peer: &Peer, message: &[u8]) -> Self {
+        let call = path.trim_start_matches("/shoal.v1.");
+        let record = AuditRecord {
+            id: record_id(),
+            wall: wall_now().0,
+            user: describe::caller(view, peer),
+            credential: peer
+                .user()
+                .and_then(|(_, digest)| Some(hex::encode(&digest?[..6])))
+                .unwrap_or_default(),
+            call: describe::sanitize(call),
+            object: describe::objects(view, path, message),
+            result: UNKNOWN.to_owned(),
+            details: describe::sanitize(&describe::request(view, call, message).unwrap_or_default()),
+            ..AuditRecord::default()
+        };
+        Self {
+            log,
+            record,
+            is_recorded: recorded_fields(path).is_some() && !describe::is_plain_read(call, message),
+            is_public: allowed(path).is_some_and(|roles| roles.contains(&Access::Anyone)),
+            has_begun: false,
+        }
+    }
+
     /// Records that the call was admitted, in case it never returns.
     pub(crate) fn begin(&mut self) {
         self.has_begun = self.is_recorded && !self.is_public;
@@ -137,8 +166,10 @@ impl AuditedCall {
         };
         if self.has_begun {
             self.log.append(record);
-        } else if result == DENIED {
-            self.log.append_refusal(record);
+        } else if let Destination::Log(log) = &self.log
+            && result == DENIED
+        {
+            log.append_refusal(record);
         }
         true
     }

@@ -34,7 +34,15 @@ const MAX_DEPLOY_RECORDS: usize = 32;
 
 /// Returns whether the call's record needs its first message.
 pub(crate) fn reads_request(path: &str) -> bool {
-    path.ends_with(".Control/UpdateCluster") || recorded_fields(path).is_some_and(|fields| !fields.is_empty())
+    ["/UpdateCluster", "/GetCluster", "/CreateJoinToken"]
+        .iter()
+        .any(|it| path.ends_with(it))
+        || recorded_fields(path).is_some_and(|fields| !fields.is_empty())
+}
+
+/// Returns whether a call that can read a secret leaves it out.
+pub(super) fn is_plain_read(call: &str, message: &[u8]) -> bool {
+    call == "Control/GetCluster" && decode(message).is_some_and(|it: v1::GetClusterRequest| it.omit_tokens)
 }
 
 pub(super) fn caller(view: &StoreView, peer: &Peer) -> String {
@@ -95,6 +103,10 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
                 .ok()?
                 .to_string(),
         ),
+        "Control/GetCluster" => Some("read the join tokens".to_owned()),
+        "Ca/CreateJoinToken" => {
+            Some(format!("{:?}", decode::<v1::CreateJoinTokenRequest>(message)?.role()).to_lowercase())
+        }
         "Ca/IssueAdmin" => certificate(view, &decode(message)?),
         "Users/RevokeCertificate" => {
             revoked(view, &decode::<v1::RevokeCertificateRequest>(message)?.reference)
@@ -237,7 +249,7 @@ fn service_changes(view: &StoreView, request: v1::UpdateServiceRequest) -> Optio
     Some(lines.join(", "))
 }
 
-fn name_of_id(view: &StoreView, id: &str) -> Option<String> {
+pub(super) fn name_of_id(view: &StoreView, id: &str) -> Option<String> {
     if is_project_image(id) {
         return Some("(project files)".to_owned());
     }

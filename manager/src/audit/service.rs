@@ -77,6 +77,14 @@ impl Audit for AuditLog {
         Ok(Response::new(self.files.read(request.into_inner()).await?))
     }
 
+    async fn report(&self, request: Request<AuditRecords>) -> RpcResult<CopyAuditResponse> {
+        let node = crate::access::caller_node(request.extensions())
+            .ok_or_else(|| Status::permission_denied("expected a node"))?;
+        let records = request.get_ref().records.iter().take(MAX_RECORDS as usize);
+        records.for_each(|it| self.append_reported(&node, it));
+        Ok(Response::new(CopyAuditResponse {}))
+    }
+
     async fn copy(&self, request: Request<AuditRecords>) -> RpcResult<CopyAuditResponse> {
         request
             .into_inner()

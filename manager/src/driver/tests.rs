@@ -65,6 +65,7 @@ fn bootstrap() -> Request {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     };
     Request::Bootstrap {
         cluster: Box::new(cluster),

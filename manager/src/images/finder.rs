@@ -11,7 +11,8 @@ use shoal_api::v1::{ImageResolveRequest, ImageResolveResponse};
 use shoal_core::{
     model::{NodeId, NodeState, PayloadContent, Platform, Role, TaskId},
     registry::login_for,
-    store::StoreView,
+    store::{StoreView, format},
+    trust::accepts_image,
 };
 use std::{
     collections::BTreeMap,
@@ -67,6 +68,12 @@ pub(crate) struct NamedImage {
     pub(crate) pulled: bool,
     /// The image's platforms. Empty for a pulled image, which may have other variants.
     pub(crate) platforms: Vec<Platform>,
+}
+
+/// An image that was loaded or built through a worker's own socket.
+#[derive(Debug)]
+pub(crate) struct UnapprovedImage {
+    pub(crate) node: String,
 }
 
 /// Locates images on the cluster's nodes. Cheap to clone.
@@ -146,12 +153,28 @@ impl ImageFinder {
 
     /// Resolves a reference on the other nodes. Images that were built or loaded there take precedence over
     /// pulled ones. Among those, the most common digest wins.
-    pub(crate) async fn resolve_on_nodes(&self, reference: &str) -> Option<NamedImage> {
+    ///
+    /// Fails if only a worker has loaded an image of that name, without approval. The user may mean either it or the registry's.
+    pub(crate) async fn resolve_on_nodes(
+        &self,
+        reference: &str,
+    ) -> Result<Option<NamedImage>, UnapprovedImage> {
         let mut votes: BTreeMap<(bool, String), (usize, Platform)> = BTreeMap::new();
-        for (_, found) in self
+        let responses = self
             .query_nodes(reference, Some(self.nodes.own()), MAX_NODES_QUERIED)
-            .await
+            .await;
+        let view = self.view();
+        let (accepted, others): (Vec<_>, Vec<_>) = responses.into_iter().partition(|(node, found)| {
+            view.version() < format::TRUST || accepts_image(&view, node, reference, &found.digest)
+        });
+        if let Some((node, _)) = others.iter().find(|it| !it.1.pulled)
+            && accepted.iter().all(|it| it.1.pulled)
         {
+            return Err(UnapprovedImage {
+                node: view.node(node).map_or(node.as_str(), |it| it.name()).to_owned(),
+            });
+        }
+        for (_, found) in accepted {
             let platform = Platform {
                 os: found.os,
                 arch: found.arch,
@@ -161,16 +184,18 @@ impl ImageFinder {
         }
         let loaded_first =
             |((pulled, _), (count, _)): &(&(bool, String), &(usize, Platform))| (!*pulled, *count);
-        let ((pulled, digest), (_, platform)) = votes.iter().max_by_key(loaded_first)?;
-        Some(NamedImage {
-            digest: digest.clone(),
-            pulled: *pulled,
-            platforms: if *pulled {
-                Vec::new()
-            } else {
-                vec![platform.clone()]
-            },
-        })
+        Ok(votes
+            .iter()
+            .max_by_key(loaded_first)
+            .map(|((pulled, digest), (_, platform))| NamedImage {
+                digest: digest.clone(),
+                pulled: *pulled,
+                platforms: if *pulled {
+                    Vec::new()
+                } else {
+                    vec![platform.clone()]
+                },
+            }))
     }
 
     /// Resolves a reference on this node and the others, and returns those that have it.

@@ -30,6 +30,7 @@ fn node(number: u64, state: NodeState) -> Node {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     }
 }
 

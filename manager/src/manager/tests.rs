@@ -315,6 +315,7 @@ async fn every_leader_task_recovers_from_a_panic() {
         "image-copies",
         "membership",
         "mirrors",
+        "root-rotation",
         "volumes",
     ];
     for name in names {

@@ -35,6 +35,7 @@ fn state(nodes: &[(u64, Role, bool)]) -> StoreView {
             entry_version: 3,
         }),
         key_digest: None,
+        root_step: 0,
     };
     let entry = Entry {
         min_version: 1,

@@ -110,6 +110,17 @@ impl NodeRouter {
         }
     }
 
+    /// Returns the node that a call's header names, if it is a worker.
+    pub(super) async fn named_worker(&self, headers: &http::HeaderMap) -> Option<NodeId> {
+        let name = headers
+            .get(NODE_HEADER)?
+            .to_str()
+            .ok()
+            .filter(|it| *it != "self")?;
+        let id = self.resolve_node(name).await.ok()?;
+        (self.handle.view().node(&id)?.spec.role == shoal_core::model::Role::Worker).then_some(id)
+    }
+
     /// Resolves a node reference. Tries the local state first, which works without a leader, and catches up
     /// with the leader before reporting that the node does not exist.
     async fn resolve_node(&self, reference: &str) -> Result<NodeId, Status> {

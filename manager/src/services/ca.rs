@@ -5,6 +5,8 @@
 
 mod claims;
 mod client;
+mod rotation;
+mod tickets;
 
 use super::{members::manager_addresses, read_error_status, write_error_status};
 use crate::{
@@ -24,12 +26,15 @@ use shoal_core::model::{
     Availability, IdGen, Labels, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, RequestId, Role,
     Timestamp,
 };
-use shoal_core::request::Request as Write;
+use shoal_core::request::{Request as Write, TrustChange};
 use shoal_core::store::StoreView;
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tonic::{Request, Response, Status};
+
+/// Fits the longest name and tag of an image, and its digest.
+const MAX_APPROVAL_BYTES: usize = 600;
 
 #[derive(Debug)]
 pub struct CaService {
@@ -71,11 +76,20 @@ impl CaService {
             .map_err(authority_error_status)
     }
 
+    async fn change_trust(&self, change: TrustChange, id: Option<RequestId>) -> Result<(), Status> {
+        self.handle
+            .propose(Write::ChangeTrust(change), id)
+            .await
+            .map(drop)
+            .map_err(write_error_status)
+    }
+
     async fn add_node(
         &self,
         node: Node,
         claim: JoinClaim,
         request: Option<RequestId>,
+        ticket: Option<[u8; 32]>,
     ) -> Result<NodeId, Status> {
         let minted = node.id.clone();
         self.claim(&minted, &claim)?;
@@ -83,6 +97,14 @@ impl CaService {
             node: Box::new(node),
             hostname: claim.hostname.clone(),
             address: claim.address.clone(),
+        };
+        let write = match ticket {
+            Some(ticket) => Write::ChangeTrust(TrustChange::Join {
+                ticket,
+                key: claim.key,
+                request: Box::new(write),
+            }),
+            None => write,
         };
         let added = self.handle.propose(write, request).await;
         let mut claims = self.claims();
@@ -125,6 +147,8 @@ impl CaService {
         csr: &str,
         signed: Option<(Identity, String)>,
     ) -> Result<v1::RenewResponse, Status> {
+        // Read first, so that the roots and the certificate are at least this new.
+        let root_step = shoal_core::trust::root_step(&self.handle.view());
         let (cluster, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
         let role = self.handle.view().node(id).map(|node| node.spec.role);
         let role = role.ok_or_else(|| unknown_node(id.as_str()))?;
@@ -142,6 +166,7 @@ impl CaService {
         }
         let digest = key_digest(csr).map_err(identity_error_status)?;
         if node.key_digest != Some(digest) {
+            rotation::check_new_key(&view, node)?;
             let node = id.clone();
             let record = Write::RecordKey { node, digest };
             self.handle
@@ -155,6 +180,7 @@ impl CaService {
             role: v1::Role::from(role).into(),
             managers: manager_addresses(&view),
             epoch: view.epoch(),
+            root_step,
             cluster_key: match role {
                 Role::Manager => self.authority.cluster_key(),
                 Role::Worker => Vec::new(),
@@ -165,6 +191,13 @@ impl CaService {
             },
         })
     }
+}
+
+fn parse_request_id(text: &str) -> Result<Option<RequestId>, Malformed> {
+    (!text.is_empty())
+        .then(|| text.parse())
+        .transpose()
+        .map_err(|it| Malformed::new("request_id", it))
 }
 
 fn identity_error_status(error: IdentityError) -> Status {
@@ -262,6 +295,7 @@ fn new_node(id: NodeId, role: Role, availability: Availability, key_digest: [u8;
         },
         manager: None,
         key_digest: Some(key_digest),
+        root_step: 0,
     }
 }
 
@@ -282,11 +316,7 @@ impl Ca for CaService {
         let message = request.into_inner();
         // Distinguishing a malformed token from a wrong one is safe: neither helps to guess a secret.
         let token: JoinToken = message.token.parse().map_err(|e| Malformed::new("token", e))?;
-        let role = self
-            .authority
-            .token_role(&token)
-            .map_err(authority_error_status)?
-            .ok_or_else(wrong_token)?;
+        let (role, ticket) = self.check_token(&token, &message.csr)?;
         if role == Role::Manager {
             require_port(&message.address)?;
         }
@@ -297,10 +327,7 @@ impl Ca for CaService {
             v1::Availability::Drain => Availability::Drain,
         };
         let (cluster, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
-        let id = match message.request_id.as_str() {
-            "" => None,
-            text => Some(text.parse().map_err(|e| Malformed::new("request_id", e))?),
-        };
+        let id = parse_request_id(&message.request_id)?;
         let digest = key_digest(&message.csr).map_err(identity_error_status)?;
         let node = new_node(self.new_node_id(), role, availability, digest);
         // Sign first, so that a request that cannot be signed leaves no node behind.
@@ -312,7 +339,7 @@ impl Ca for CaService {
             address: message.address,
             at: Instant::now(),
         };
-        let node_id = self.add_node(node, claim, id).await?;
+        let node_id = self.add_node(node, claim, id, ticket).await?;
         let renewed = self
             .certify(&node_id, &message.csr, Some((identity, certificate)))
             .await?;
@@ -336,6 +363,11 @@ impl Ca for CaService {
                 "only a node can renew its certificate",
             ))
         })?;
+        // A deposed leader would hand out roots that the node has already given up.
+        self.handle
+            .read_index()
+            .await
+            .map_err(|it| read_error_status(&it))?;
         let renewed = self.certify(&id, &request.into_inner().csr, None).await?;
         tracing::info!(node = %id, role = ?renewed.role(), "certificate renewed");
         Ok(Response::new(renewed))
@@ -384,6 +416,82 @@ impl Ca for CaService {
             unlock_key: String::new(),
             ..renewed
         }))
+    }
+
+    async fn readmit_user(
+        &self,
+        request: Request<v1::IssueAdminRequest>,
+    ) -> Result<Response<v1::IssueAdminResponse>, Status> {
+        self.reissue_client(request.get_ref()).map(Response::new)
+    }
+
+    async fn rotate_root(
+        &self,
+        request: Request<v1::RotateRootRequest>,
+    ) -> Result<Response<v1::RootStatus>, Status> {
+        let (certificate, sealed_key) = self
+            .authority
+            .generate_root(wall_now())
+            .map_err(authority_error_status)?;
+        let change = TrustChange::Rotate {
+            certificate,
+            sealed_key,
+            skips_down: request.get_ref().skip_down,
+        };
+        self.change_trust(change, parse_request_id(&request.get_ref().request_id)?)
+            .await?;
+        self.root_status().map(Response::new)
+    }
+
+    async fn get_root_status(
+        &self,
+        _: Request<v1::GetRootStatusRequest>,
+    ) -> Result<Response<v1::RootStatus>, Status> {
+        self.root_status().map(Response::new)
+    }
+
+    async fn confirm_roots(
+        &self,
+        request: Request<v1::ConfirmRootsRequest>,
+    ) -> Result<Response<v1::ConfirmRootsResponse>, Status> {
+        let node =
+            caller_node(request.extensions()).ok_or_else(|| Status::permission_denied("expected a node"))?;
+        self.change_trust(
+            TrustChange::Confirm {
+                node,
+                step: request.get_ref().root_step,
+            },
+            None,
+        )
+        .await?;
+        Ok(Response::new(v1::ConfirmRootsResponse {}))
+    }
+
+    async fn create_join_token(
+        &self,
+        request: Request<v1::CreateJoinTokenRequest>,
+    ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
+        self.create_ticket(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn approve_images(
+        &self,
+        request: Request<v1::ApproveImagesRequest>,
+    ) -> Result<Response<v1::ApproveImagesResponse>, Status> {
+        let images = request.into_inner().images;
+        if images.len() > shoal_core::request::MAX_APPROVED_IMAGES
+            || images
+                .iter()
+                .any(|it| it.name.len() + it.digest.len() > MAX_APPROVAL_BYTES)
+        {
+            return Err(Malformed::new("images", "has too many or too long names").into());
+        }
+        self.change_trust(
+            TrustChange::Approve(images.into_iter().map(Into::into).collect()),
+            None,
+        )
+        .await?;
+        Ok(Response::new(v1::ApproveImagesResponse {}))
     }
 
     async fn issue_admin(

@@ -446,9 +446,9 @@ impl Control for ControlService {
 
     async fn get_cluster(
         &self,
-        _request: Request<v1::GetClusterRequest>,
+        request: Request<v1::GetClusterRequest>,
     ) -> RpcResult<v1::GetClusterResponse> {
-        self.cluster().map(Response::new)
+        self.cluster(request.get_ref().omit_tokens).map(Response::new)
     }
 
     async fn resolve_image(

@@ -323,16 +323,17 @@ impl Session {
         let _stopped = self.feed.heartbeat(Some(Position::default())).await;
     }
 
-    /// Sends the node's role and the manager list if they have changed.
+    /// Sends the node's membership if more than its position has changed.
     fn send_membership(&mut self) {
         self.roster.mark_unchanged();
         let Some(now) = roster::membership(&self.handle.view(), &self.node) else {
             return;
         };
         let same = |last: &Membership| {
-            (last.role, &last.managers, last.serves_dashboard, &last.addresses)
-                == (now.role, &now.managers, now.serves_dashboard, &now.addresses)
-                && last.mirrors == now.mirrors
+            now == Membership {
+                position: now.position,
+                ..last.clone()
+            }
         };
         if !self.last_membership.as_ref().is_some_and(same) {
             self.last_membership = Some(now.clone());

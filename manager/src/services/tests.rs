@@ -243,7 +243,7 @@ async fn acknowledged_writes_survive_restart() {
         .into_inner();
     assert_eq!(found.service.unwrap().service.unwrap().id, id);
     let info = control
-        .get_cluster(v1::GetClusterRequest {})
+        .get_cluster(v1::GetClusterRequest { omit_tokens: false })
         .await
         .unwrap()
         .into_inner();

@@ -160,7 +160,13 @@ impl Users for UsersService {
     ) -> RpcResult<v1::CheckCertificateResponse> {
         let identity = Identity::from_der(&request.get_ref().certificate);
         let identity = identity.map_err(|error| Malformed::new("certificate", error))?;
-        let refusal = match user_rights(&self.handle.view(), &identity) {
+        let view = self.handle.view();
+        let has_old_root = view.cluster().is_some_and(|it| {
+            it.status.trust.root_step > 0
+                && !shoal_api::identity::is_signed_by(&request.get_ref().certificate, &it.status.roots())
+        });
+        let refusal = match user_rights(&view, &identity) {
+            _ if has_old_root => "this certificate has expired, or its root CA was replaced".to_owned(),
             Ok(rights) if rights.role == UserRole::Admin => {
                 return Ok(Response::new(v1::CheckCertificateResponse::default()));
             }

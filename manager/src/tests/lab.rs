@@ -494,6 +494,7 @@ fn manager(ids: &mut IdGen, raft_id: u64, entry_version: u32) -> Node {
             entry_version,
         }),
         key_digest: None,
+        root_step: 0,
     }
 }
 

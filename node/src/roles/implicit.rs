@@ -177,6 +177,7 @@ fn is_implicit(view: &StoreView) -> bool {
 
 fn addresses(spec: &InitSpec, listen: Option<SocketAddr>) -> Reconnect {
     Reconnect {
+        renewed: None,
         managers: Vec::new(),
         listen,
         advertise: spec.advertise.clone(),

@@ -1,12 +1,13 @@
-//! `cluster join` on an existing member: points it at managers that have moved.
+//! `cluster join` on an existing member: points it at managers that have moved, or that have another root CA.
 //!
 //! The node keeps its ID, role and tasks. Nothing is stored unless a manager of the same cluster responds at
 //! one of the addresses.
 
 use super::{NodeStatus, Roles, RolesError};
 use crate::files::read_file;
-use crate::identity::{IdentityError, Membership};
+use crate::identity::{Identity, IdentityError, Membership};
 use crate::joining::diagnose;
+use crate::renewal::{RenewalError, Renewed, renew_with_key};
 use shoal_api::call::Managers;
 use shoal_api::identity::JoinToken;
 use std::net::{IpAddr, SocketAddr};
@@ -29,17 +30,19 @@ pub(crate) struct Reconnect {
     pub data_path: Option<IpAddr>,
     /// Clears the settings that are `None` instead.
     pub replace: bool,
+    /// The certificate and roots for a node that has missed a rotation of the root CA.
+    pub renewed: Option<Renewed>,
 }
 
 /// A request to the `RoleManager`, with a channel that signals when it has been applied.
-pub(super) type ReconnectCall = (Reconnect, oneshot::Sender<()>);
+pub(super) type ReconnectCall = (Reconnect, oneshot::Sender<Result<(), RolesError>>);
 
 impl Reconnect {
     /// Passes the request to the `RoleManager` and waits until it has been applied.
     pub(super) async fn send(self, calls: &mpsc::Sender<ReconnectCall>) -> Result<(), RolesError> {
         let (done, applied) = oneshot::channel();
         calls.send((self, done)).await.or(Err(RolesError::Busy))?;
-        applied.await.or(Err(RolesError::Busy))
+        applied.await.or(Err(RolesError::Busy))?
     }
 
     pub(super) fn apply(self, membership: &mut Membership) {
@@ -63,7 +66,7 @@ impl Roles {
     pub(crate) async fn reconnect(
         &self,
         token: Option<JoinToken>,
-        request: Reconnect,
+        mut request: Reconnect,
     ) -> Result<NodeStatus, RolesError> {
         if self.is_locked() {
             return Err(IdentityError::Locked.into());
@@ -78,15 +81,33 @@ impl Roles {
         };
         let root = read_file(&self.config.state("node").join("ca.pem")).map_err(IdentityError::from)?;
         let root_token = JoinToken::new(&root.unwrap_or_default(), "")?;
-        if member.removed.is_some()
-            || token.is_some_and(|token| token.root_digest() != root_token.root_digest())
-        {
-            let cluster = member.membership.cluster;
+        let cluster = member.membership.cluster;
+        if member.removed.is_some() {
             return Err(RolesError::Member { cluster });
         }
+        let other_root = token.filter(|token| token.root_digest() != root_token.root_digest());
         // Connect without a client certificate, which may have expired while no manager was reachable.
-        let managers = Managers::joining(request.managers.clone(), &root_token)?;
-        managers.connect().await.map_err(diagnose)?;
+        let managers = Managers::joining(
+            request.managers.clone(),
+            other_root.as_ref().unwrap_or(&root_token),
+        )?;
+        let connection = managers.connect().await.map_err(diagnose)?;
+        if other_root.is_some() {
+            let identity =
+                Identity::load(&self.config.state("node"), member.unlock_key)?.ok_or(RolesError::NoMember)?;
+            request.renewed = match renew_with_key(&identity, connection.channel).await {
+                Err(RenewalError::Refused(it)) if it.code() == tonic::Code::PermissionDenied => None,
+                result => Some(result?),
+            };
+            // A rehearsal has this node too, but is another cluster.
+            if !request
+                .renewed
+                .as_ref()
+                .is_some_and(|it| it.credentials.identity().is_ok_and(|it| it.cluster == cluster))
+            {
+                return Err(RolesError::Member { cluster });
+            }
+        }
         request.send(&calls).await?;
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {

@@ -14,7 +14,9 @@ use crate::identity::{Identity, Membership};
 use crate::interfaces::Interfaces;
 use crate::key_file::UnlockKey;
 use crate::location::{Location, record_interfaces};
-use crate::renewal::{Renewed, has_expired, now, renew, renewal_due, wait_until, wait_until_premature};
+use crate::renewal::{
+    Renewed, confirm_roots, has_expired, now, renew, renewal_due, wait_until, wait_until_premature,
+};
 use crate::router::ManagerRoute;
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
@@ -86,6 +88,8 @@ pub(super) struct RoleManager {
     pub(super) member: watch::Sender<MemberState>,
     /// When to retry saving the managers' addresses, if the last attempt failed.
     pub(super) save_at: Option<Instant>,
+    /// The last step of a root CA's rotation that this process has confirmed.
+    pub(super) root_step: u64,
 }
 
 impl RoleManager {
@@ -123,7 +127,7 @@ impl RoleManager {
             match input {
                 Input::MembershipChanged => {
                     self.apply_membership();
-                    if self.desired_role() != self.identity.membership.role {
+                    if self.is_renewal_awaited() {
                         renew_at = self.renew().await;
                     }
                 }
@@ -245,7 +249,11 @@ impl RoleManager {
         }
     }
 
-    async fn reconnect(&mut self, (request, done): ReconnectCall) {
+    async fn reconnect(&mut self, (mut request, done): ReconnectCall) {
+        let installed = request
+            .renewed
+            .take()
+            .map_or(Ok(()), |it| self.install_certificate(it));
         request.apply(&mut self.identity.membership);
         self.record_interfaces();
         self.save_managers();
@@ -256,7 +264,7 @@ impl RoleManager {
             self.move_to(location).await;
         }
         // The client may have disconnected.
-        let _gone = done.send(());
+        let _gone = done.send(installed);
     }
 
     fn record_interfaces(&mut self) -> bool {
@@ -339,14 +347,9 @@ impl RoleManager {
 
     /// Renews the certificate and returns the time of the next renewal.
     async fn renew(&mut self) -> i64 {
-        let renewed = match renew(&self.identity, &self.managers, self.local_manager()).await {
-            Ok(renewed) => self.install_certificate(renewed),
-            Err(error) => Err(error.into()),
-        };
-        if let Err(error) = renewed {
+        if let Err(error) = self.try_renew().await {
             tracing::warn!(error = %error_chain(&error), "the certificate was not renewed");
-            let is_urgent =
-                self.desired_role() != self.identity.membership.role || has_expired(&self.identity);
+            let is_urgent = self.is_renewal_awaited() || has_expired(&self.identity);
             let pause = if is_urgent {
                 URGENT_RENEW_RETRY_DELAY
             } else {
@@ -356,6 +359,23 @@ impl RoleManager {
         }
         tracing::info!(role = ?self.identity.membership.role, "the certificate was renewed");
         renewal_due(&self.identity)
+    }
+
+    async fn try_renew(&mut self) -> Result<(), RolesError> {
+        let renewed = renew(&self.identity, &self.managers, self.local_manager()).await?;
+        let step = renewed.root_step;
+        self.install_certificate(renewed)?;
+        if step > 0 {
+            confirm_roots(&self.managers, step).await?;
+        }
+        self.root_step = step;
+        Ok(())
+    }
+
+    /// Returns whether a change of this node's role or of the root CA waits for a new certificate.
+    fn is_renewal_awaited(&self) -> bool {
+        self.desired_role() != self.identity.membership.role
+            || matches!(*self.remote_membership.borrow(), SessionMembership::Member { due_root_step, .. } if ![0, self.root_step].contains(&due_root_step))
     }
 
     fn install_certificate(&mut self, renewed: Renewed) -> Result<(), RolesError> {

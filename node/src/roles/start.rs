@@ -106,7 +106,7 @@ impl Roles {
             }
         };
         self.publish_worker(&worker, &managers);
-        let (reconnect, reconnects) = mpsc::channel(1);
+        let ((reconnect, reconnects), stop) = (mpsc::channel(1), CancellationToken::new());
         let role_manager = RoleManager {
             location,
             reported: worker.identity(),
@@ -120,10 +120,10 @@ impl Roles {
             member: watch::Sender::new(member_state(&identity, &manager)),
             key_lock: KeyLock::new(&identity),
             save_at: None,
+            root_step: 0,
             identity,
             manager,
         };
-        let stop = CancellationToken::new();
         let caching = self.cache_containers(managers.clone(), stop.clone());
         Ok(RunningRoles {
             member: role_manager.member.subscribe(),

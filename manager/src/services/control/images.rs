@@ -224,7 +224,11 @@ impl ImagePinner {
         };
         let elsewhere = match self.local.is_local(reference).await {
             true => None,
-            false => self.others.resolve_on_nodes(reference).await,
+            false => self.others.resolve_on_nodes(reference).await.map_err(|it| {
+let node = it.node;
+failed(format!("worker {node} has an image {reference:?} that was not loaded or built through a manager"),
+format!("approve it with `shoal image tag --node {node} {reference} {reference}`, or remove it there"))
+})?,
         };
         // An image loaded by a user takes precedence over the registry's image of the same name.
         if let Some(loaded) = elsewhere.as_ref().filter(|found| !found.pulled) {

@@ -239,7 +239,7 @@ impl ControlService {
         })
     }
 
-    pub(super) fn cluster(&self) -> Result<v1::GetClusterResponse, Status> {
+    pub(super) fn cluster(&self, omits_tokens: bool) -> Result<v1::GetClusterResponse, Status> {
         let (view, digest) = self.handle.digest();
         let Some(cluster) = view.cluster() else {
             return Err(Status::unavailable("the cluster is still being initialized"));
@@ -247,7 +247,11 @@ impl ControlService {
         let status = &cluster.status;
         let token = |secret: &str| {
             let token = JoinToken::new(&status.root_certificate, secret);
-            token.map(|token| token.to_string()).unwrap_or_default()
+            token
+                .ok()
+                .filter(|_| !omits_tokens)
+                .map(|token| token.to_string())
+                .unwrap_or_default()
         };
         let (worker, manager) = (
             token(&status.join_tokens.worker),

@@ -24,7 +24,7 @@ pub(crate) async fn sync_roster(handle: DriverHandle, roster: watch::Sender<()>)
 /// Returns a node's membership message, or `None` if the node was removed. The manager list is rotated per node to
 /// spread the sessions.
 pub(super) fn membership(view: &StoreView, node: &NodeId) -> Option<v1::Membership> {
-    let role = view.node(node)?.spec.role;
+    let (role, step) = (view.node(node)?.spec.role, shoal_core::trust::root_step(view));
     let mut managers = manager_addresses(view);
     let number: usize = node.as_str().bytes().map(usize::from).sum();
     if let Some(first) = number.checked_rem(managers.len()) {
@@ -36,6 +36,11 @@ pub(super) fn membership(view: &StoreView, node: &NodeId) -> Option<v1::Membersh
         serves_dashboard: role == Role::Manager && dashboard_host(view).is_some(),
         addresses: crate::floating::of_node(view, view.node(node)?),
         mirrors: crate::mirrors::of_node(view, node),
+        due_root_step: if view.node(node)?.root_step == step {
+            0
+        } else {
+            step
+        },
         position: Some(Position::of(view).into()),
     })
 }

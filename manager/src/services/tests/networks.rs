@@ -174,7 +174,7 @@ async fn pools_are_shown_and_cannot_be_changed() {
     let manager = TestManager::bootstrap(state.path()).await;
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     let info = control
-        .get_cluster(v1::GetClusterRequest {})
+        .get_cluster(v1::GetClusterRequest { omit_tokens: false })
         .await
         .unwrap()
         .into_inner();
@@ -214,7 +214,7 @@ async fn pools_are_shown_and_cannot_be_changed() {
     // An older client omits the pools, which must leave them unchanged.
     control.update_cluster(change(None, 7)).await.unwrap();
     let info = control
-        .get_cluster(v1::GetClusterRequest {})
+        .get_cluster(v1::GetClusterRequest { omit_tokens: false })
         .await
         .unwrap()
         .into_inner();

@@ -137,7 +137,10 @@ async fn session_ends_when_manager_has_no_leader() {
     let end = end.await;
     assert!(end.reconnect && end.reason.contains("no leader"), "{end:?}");
     let mut control = cluster.control(0).await;
-    let error = control.get_cluster(v1::GetClusterRequest {}).await.unwrap_err();
+    let error = control
+        .get_cluster(v1::GetClusterRequest { omit_tokens: false })
+        .await
+        .unwrap_err();
     let details = error_details(&error);
     assert!(
         details.code() == ErrorCode::Unavailable && details.message.contains("majority"),

@@ -73,7 +73,7 @@ async fn assert_revoked(
 async fn disable_legacy(channel: Channel) -> Result<(), Status> {
     let mut control = ControlClient::new(channel);
     let cluster = control
-        .get_cluster(v1::GetClusterRequest {})
+        .get_cluster(v1::GetClusterRequest { omit_tokens: false })
         .await?
         .into_inner()
         .cluster
