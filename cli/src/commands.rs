@@ -171,7 +171,7 @@ async fn dispatch(client: Client, command: Command) -> Result<()> {
         Command::Down(args) => stack::down::run(&client, args).await,
         Command::Dev(command) => dev::run(&client, command).await,
         Command::Cluster(command) => cluster::run(&client, command).await,
-        Command::Context(command) => context::run(&client, command),
+        Command::Context(command) => context::run(&client, command).await,
         Command::Service(command) => Box::pin(service::run(&client, command)).await,
         Command::Stack(command) => stack::run(&client, command).await,
         Command::Network(command) => network::run(&client, command).await,

@@ -117,6 +117,10 @@ impl Context {
         Ok(toml::to_string(self)?)
     }
 
+    pub(crate) fn replace(&self, name: &str) -> Result<()> {
+        replace_private(&context_path(name)?, &self.to_toml()?)
+    }
+
     /// Saves the context under a new name. The file may contain a key, so only its owner can read it.
     pub(crate) fn save(&self, name: &str) -> Result<PathBuf> {
         let path = context_path(name)?;
@@ -153,11 +157,7 @@ impl Learned {
         if self.read(context) == lines {
             return Ok(());
         }
-        let path = self.path(context)?;
-        // Replace the file atomically. The PID keeps concurrent commands from sharing a temporary file.
-        let staged = path.with_extension(format!("new-{}", std::process::id()));
-        write_private(&staged, &(lines.join("\n") + "\n"))?;
-        fs::rename(&staged, &path).with_context(|| format!("cannot replace {}", path.display()))
+        replace_private(&self.path(context)?, &(lines.join("\n") + "\n"))
     }
 
     fn path(self, context: &str) -> Result<PathBuf> {
@@ -245,6 +245,13 @@ pub(crate) fn create_private_dir(path: &Path) -> Result<()> {
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
     let created = builder.recursive(true).create(path);
     created.with_context(|| format!("cannot create {}", path.display()))
+}
+
+/// Replaces a file atomically. The PID keeps concurrent commands from sharing a temporary file.
+fn replace_private(path: &Path, text: &str) -> Result<()> {
+    let staged = path.with_extension(format!("new-{}", std::process::id()));
+    write_private(&staged, text)?;
+    fs::rename(&staged, path).with_context(|| format!("cannot replace {}", path.display()))
 }
 
 /// Writes a new file that only the owner can read.

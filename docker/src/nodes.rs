@@ -121,9 +121,13 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     Ok(json(&with_tls_info(&app, &nodes).await?.into()))
 }
 
-/// Returns the JSON of the nodes. All have the cluster's `TLSInfo`, because its root certificate never changes.
+/// Returns the JSON of the nodes. All have the cluster's `TLSInfo`, so clients follow a rotation by `RootRotationInProgress`.
 async fn with_tls_info(app: &App, nodes: &[NodeSummary]) -> Result<Vec<Value>, ApiError> {
-    let response = app.shoald.control().get_cluster(v1::GetClusterRequest {}).await?;
+    let response = app
+        .shoald
+        .control()
+        .get_cluster(v1::GetClusterRequest { omit_tokens: true })
+        .await?;
     let cluster = swarm::cluster(response.get_ref());
     let details = |summary: &NodeSummary| {
         let mut details = summary.details();

@@ -23,9 +23,13 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Bytes buffered in each direction between the client and the HTTP server.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Returns the client's certificate if a Shoal cluster issued it.
+/// Returns the client's certificate if a Shoal cluster issued it. It is empty, and so fails each check, if it hides that.
 pub(crate) fn cluster_certificate(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
-    let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+    let chain = stream.get_ref().1.peer_certificates()?;
+    if shoal_api::identity::poses_as_foreign(chain) {
+        return Some(Vec::new());
+    }
+    let certificate = chain.first()?;
     Identity::from_der(certificate)
         .is_ok()
         .then(|| certificate.to_vec())

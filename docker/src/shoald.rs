@@ -8,7 +8,7 @@ use shoal_api::{
     access::FIRST_TRY,
     limits::MAX_MESSAGE_BYTES,
     v1::{
-        self, bootstrap_client::BootstrapClient, containers_client::ContainersClient,
+        self, bootstrap_client::BootstrapClient, ca_client::CaClient, containers_client::ContainersClient,
         control_client::ControlClient, exec_client::ExecClient, images_client::ImagesClient,
         local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
         watch_client::WatchClient,
@@ -82,6 +82,7 @@ impl Shoald {
 
     clients!(
         bootstrap: BootstrapClient,
+        ca: CaClient,
         containers: ContainersClient,
         control: ControlClient,
         exec: ExecClient,

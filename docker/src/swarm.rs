@@ -77,7 +77,7 @@ async fn get_cluster(app: &App) -> Result<v1::GetClusterResponse, ApiError> {
     Ok(app
         .shoald
         .control()
-        .get_cluster(v1::GetClusterRequest {})
+        .get_cluster(v1::GetClusterRequest { omit_tokens: true })
         .await?
         .into_inner())
 }
@@ -93,7 +93,8 @@ async fn reject_member(app: &App) -> Result<(), ApiError> {
 }
 
 async fn inspect(app: App, _: Request) -> Result<HttpResponse, ApiError> {
-    let response = get_cluster(&app).await?;
+    let rpc = v1::GetClusterRequest { omit_tokens: false };
+    let response = app.shoald.control().get_cluster(rpc).await?.into_inner();
     let mut swarm = cluster(&response);
     swarm["JoinTokens"] =
         json!({"Worker": response.worker_join_token, "Manager": response.manager_join_token});
@@ -220,8 +221,17 @@ async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let rotates_unlock_key = request.flag("rotateManagerUnlockKey");
     let current = get_cluster(&app).await?.cluster.unwrap_or_default();
     let before = current.spec.unwrap_or_default();
-    let spec = apply_settings(request.fields().await?, before.clone())?;
+    let fields = request.fields().await?;
+    let rotations: u64 = fields.clone().object("CAConfig")?.take("ForceRotate")?;
+    let spec = apply_settings(fields, before.clone())?;
     update_spec(&app, version, (spec, before)).await?;
+    if rotations > settings::rotations(&current.status.and_then(|it| it.trust).unwrap_or_default()) {
+        let rpc = v1::RotateRootRequest {
+            request_id: request_id(),
+            skip_down: false,
+        };
+        app.shoald.ca().rotate_root(rpc).await?;
+    }
     for role in rotated {
         let rpc = v1::RotateJoinTokenRequest {
             role: role.into(),

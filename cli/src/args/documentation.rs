@@ -17,7 +17,7 @@ use std::{
 };
 
 const BEGIN: &str = "<!-- written from cli/src/args/documentation.rs -->\n";
-const END: &str = "<!-- and so far -->\n";
+const END: &str = "<!-- end of the generated part -->\n";
 
 /// The flags of `docker service update`, as listed in its help.
 const SERVICE_UPDATE: &str = "args cap-add cap-drop config-add config-rm constraint-add constraint-rm \

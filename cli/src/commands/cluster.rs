@@ -5,6 +5,7 @@
 
 mod backup;
 mod backup_policy;
+mod ca;
 mod client_cert;
 mod finalize;
 mod info;
@@ -65,6 +66,8 @@ pub(crate) enum ClusterCommand {
     Rejoin(rejoin::RejoinArgs),
     /// Show how the nodes differ from a restored backup, and end the hold
     Resume(resume::ResumeArgs),
+    /// Show or rotate the root CA
+    Ca(ca::CaArgs),
     /// Rotate the nodes' keys for encrypted networks without dropping connections
     RotateKeys(rotate_keys::RotateKeysArgs),
     /// Unlock this manager after a restart; reads the unlock key from standard input
@@ -95,6 +98,7 @@ pub(crate) async fn run(client: &Client, command: ClusterCommand) -> Result<()> 
         ClusterCommand::Restore(args) => restore::run(client, *args).await,
         ClusterCommand::Rejoin(args) => rejoin::run(client, args).await,
         ClusterCommand::Resume(args) => resume::run(client, args).await,
+        ClusterCommand::Ca(args) => ca::run(client, args).await,
         ClusterCommand::RotateKeys(args) => rotate_keys::run(client, args).await,
         ClusterCommand::Unlock => unlock::run(client).await,
         ClusterCommand::UnlockKey(args) => unlock_key::run(client, args).await,

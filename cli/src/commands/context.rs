@@ -1,9 +1,10 @@
 //! `shoal context …`: manages named cluster connections.
 //!
-//! Contexts are local files; no daemon is contacted.
+//! Contexts are local files. Only `renew` contacts a cluster.
 
 mod import;
 mod ls;
+pub(super) mod renew;
 mod rm;
 mod select;
 
@@ -19,6 +20,8 @@ pub(crate) enum ContextCommand {
     /// List contexts
     #[command(visible_alias = "list")]
     Ls(ls::LsArgs),
+    /// Move a context's certificate to the cluster's new root CA
+    Renew(renew::RenewArgs),
     /// Set the current context
     Use(select::UseArgs),
     /// Remove one or more contexts
@@ -26,10 +29,11 @@ pub(crate) enum ContextCommand {
     Rm(rm::RmArgs),
 }
 
-pub(crate) fn run(client: &super::Client, command: ContextCommand) -> Result<()> {
+pub(crate) async fn run(client: &super::Client, command: ContextCommand) -> Result<()> {
     match command {
         ContextCommand::Import(args) => import::run(&args),
         ContextCommand::Ls(args) => ls::run(client, &args),
+        ContextCommand::Renew(args) => renew::run(&args).await,
         ContextCommand::Use(args) => select::run(&args),
         ContextCommand::Rm(args) => rm::run(&args),
     }

@@ -25,7 +25,7 @@ pub(crate) async fn run(client: &Client, args: InviteArgs) -> Result<()> {
     let connection = client.connect().await?;
     let response = connection
         .control()
-        .get_cluster(v1::GetClusterRequest {})
+        .get_cluster(v1::GetClusterRequest { omit_tokens: true })
         .await
         .map_err(rpc_error)?;
     let spec = response

@@ -41,7 +41,7 @@ pub(super) async fn connect(
         hinted(
             format!("{:#}", anyhow::Error::new(error)),
             "Check that the address is a manager's (port 2377), and that the certificates belong to \
-             its cluster and have not expired.",
+             its cluster and have not expired. After a rotation of the root CA, run `shoal context renew`.",
         )
     })?;
     Ok(Remote::new(managers, connection, context.cloned(), None))
@@ -56,7 +56,7 @@ pub(super) async fn connect_with_token(addresses: &[String], token: &str) -> Res
     let connection = managers.connect().await.map_err(|error| {
         hinted(
             format!("{:#}", anyhow::Error::new(error)),
-            "Check that the address is a manager's (port 2377), and that SHOAL_TOKEN belongs to its cluster.",
+            "Check that the address is a manager's (port 2377), and that SHOAL_TOKEN belongs to its cluster and to its current root CA.",
         )
     })?;
     let mut authorization = HeaderValue::try_from(format!("Bearer {token}"))?;

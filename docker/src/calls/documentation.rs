@@ -6,7 +6,7 @@ use super::{AREAS, Handler};
 use std::{fmt::Write as _, fs, path::PathBuf};
 
 const BEGIN: &str = "<!-- written from docker/src/calls.rs -->\n";
-const END: &str = "<!-- and so far -->\n";
+const END: &str = "<!-- end of the generated part -->\n";
 
 fn render_tables() -> String {
     let mut out = String::new();

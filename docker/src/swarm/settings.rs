@@ -22,6 +22,7 @@ pub(crate) fn cluster(response: &v1::GetClusterResponse) -> Value {
     let spec = cluster.spec.unwrap_or_default();
     let status = cluster.status.unwrap_or_default();
     let pools = spec.pools.clone().unwrap_or_default();
+    let trust = status.trust.unwrap_or_default();
     json!({
         "ID": cluster.id,
         "Version": {"Index": meta.version},
@@ -33,12 +34,12 @@ pub(crate) fn cluster(response: &v1::GetClusterResponse) -> Value {
             "Orchestration": {"TaskHistoryRetentionLimit": spec.task_history_limit},
             "Raft": raft(&spec),
             "Dispatcher": {"HeartbeatPeriod": spec.heartbeat_period_ns},
-            "CAConfig": ca_config(&spec),
+            "CAConfig": ca_config(&spec, rotations(&trust)),
             "TaskDefaults": {},
             "EncryptionConfig": {"AutoLockManagers": spec.autolock.unwrap_or(false)},
         },
         "TLSInfo": {"TrustRoot": status.root_certificate, "CertIssuerSubject": "", "CertIssuerPublicKey": ""},
-        "RootRotationInProgress": false,
+        "RootRotationInProgress": trust.rotation.is_some(),
         "DataPathPort": spec.data_path_port.unwrap_or(ClusterSpec::default().data_path_port.into()),
         "DefaultAddrPool": pools.v4,
         "SubnetSize": pools.v4_subnet_length,
@@ -57,12 +58,20 @@ fn raft(spec: &v1::ClusterSpec) -> Value {
     raft
 }
 
-fn ca_config(spec: &v1::ClusterSpec) -> Value {
+/// Returns Docker's `ForceRotate`, which a client raises to start a rotation of the root CA.
+pub(super) fn rotations(trust: &v1::Trust) -> u64 {
+    trust.root_step.div_ceil(shoal_core::trust::STEPS_PER_ROTATION)
+}
+
+fn ca_config(spec: &v1::ClusterSpec, rotations: u64) -> Value {
     let mut config = json!({"NodeCertExpiry": spec.certificate_life_ns});
     let cas = spec.external_cas.iter().flat_map(|cas| &cas.list);
     let cas: Vec<_> = cas
         .map(|ca| json!({"Protocol": "cfssl", "URL": ca.url, "CACert": ca.certificate}))
         .collect();
+    if rotations > 0 {
+        config["ForceRotate"] = rotations.into();
+    }
     if !cas.is_empty() {
         config["ExternalCAs"] = cas.into();
     }
@@ -99,6 +108,8 @@ pub(super) fn apply_settings(
     {
         spec.certificate_life_ns = lifetime;
     }
+    // It is no setting: an update acts on it, and a new cluster has a new root anyway.
+    let _: u64 = authority.take("ForceRotate")?;
     if authority.has("ExternalCAs") {
         let list = authority.objects("ExternalCAs")?.into_iter().map(external_ca);
         let list = list.collect::<Result<_, _>>()?;

@@ -23,7 +23,7 @@ pub(super) async fn info(app: App, request: Request) -> Result<HttpResponse, Api
         v1::Role::Manager => app
             .shoald
             .control()
-            .get_cluster(v1::GetClusterRequest {})
+            .get_cluster(v1::GetClusterRequest { omit_tokens: true })
             .await
             .ok(),
         v1::Role::Worker | v1::Role::Unspecified => None,

@@ -42,7 +42,12 @@ pub(crate) async fn run(client: &Client, args: InfoArgs) -> Result<()> {
         status.manager_serves || (status.ready && status.role() == v1::Role::Manager)
     };
     let cluster = if status.as_ref().is_none_or(can_describe_cluster) {
-        let response = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+        let response = connection
+            .control()
+            .get_cluster(v1::GetClusterRequest {
+                omit_tokens: args.format.is_none(),
+            })
+            .await;
         Some(response.map_err(rpc_error)?.into_inner())
     } else {
         None

@@ -12,13 +12,22 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
+
+/// The lifetime of a token for one use, unless the user sets it.
+const ONE_USE_LIFETIME: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct JoinTokenArgs {
     /// Rotate the join token and show the new one
     #[arg(long)]
     rotate: bool,
+    /// Create a separate token that expires after this time
+    #[arg(long, value_name = "DURATION", value_parser = crate::units::parse_duration)]
+    expires: Option<Duration>,
+    /// Create a separate token for one node; it expires after an hour by default
+    #[arg(long)]
+    once: bool,
     /// Only display the token
     #[arg(short, long)]
     quiet: bool,
@@ -62,7 +71,12 @@ pub(crate) async fn run(client: &Client, args: JoinTokenArgs) -> Result<()> {
             .await
             .map_err(rpc_error)?;
     }
-    let token = fetch_token(&connection, args.role).await?;
+    let token = match args.expires.or(args.once.then_some(ONE_USE_LIFETIME)) {
+        Some(lifetime) => create_token(&connection, args.role, lifetime, args.once)
+            .await
+            .map_err(rpc_error)?,
+        None => fetch_token(&connection, args.role).await?,
+    };
     if args.quiet {
         return print(&format!("{token}\n"));
     }
@@ -85,8 +99,36 @@ pub(crate) async fn run(client: &Client, args: JoinTokenArgs) -> Result<()> {
     ))
 }
 
-pub(super) async fn fetch_token(connection: &Connection, role: RoleArg) -> Result<String> {
-    let response = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+/// Returns a token for one node, or the role's token if the cluster's release or format has no other.
+pub(super) async fn one_use_token(connection: &Connection, role: RoleArg) -> Result<String> {
+    match create_token(connection, role, ONE_USE_LIFETIME, true).await {
+        Err(error) if shoal_api::convert::error_details(&error).code() == v1::ErrorCode::Unsupported => {
+            fetch_token(connection, role).await
+        }
+        result => result.map_err(rpc_error),
+    }
+}
+
+async fn create_token(
+    connection: &Connection,
+    role: RoleArg,
+    lifetime: Duration,
+    single_use: bool,
+) -> Result<String, tonic::Status> {
+    let request = v1::CreateJoinTokenRequest {
+        role: role.to_proto().into(),
+        lifetime_ns: lifetime.as_nanos().try_into().unwrap_or(u64::MAX),
+        single_use,
+    };
+    let response = connection.ca().create_join_token(request).await?;
+    Ok(response.into_inner().token.unwrap_or_default().text)
+}
+
+async fn fetch_token(connection: &Connection, role: RoleArg) -> Result<String> {
+    let response = connection
+        .control()
+        .get_cluster(v1::GetClusterRequest { omit_tokens: false })
+        .await;
     let cluster = response.map_err(rpc_error)?.into_inner();
     Ok(match role {
         RoleArg::Worker => cluster.worker_join_token,

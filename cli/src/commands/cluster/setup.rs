@@ -7,7 +7,7 @@ mod checks;
 
 use super::{
     Client, RoleArg,
-    join_token::{fetch_token, manager_address},
+    join_token::{manager_address, one_use_token},
     servers::{Package, Server, all_of},
     update::fetch_cluster,
 };
@@ -317,7 +317,7 @@ async fn configure(client: &Client, args: &SetupArgs) -> Result<()> {
 async fn join(client: &Client, it: &Newcomer<'_>) -> Result<()> {
     let manager = client.connect().await?;
     let request = v1::JoinClusterRequest {
-        token: fetch_token(&manager, it.role).await?,
+        token: one_use_token(&manager, it.role).await?,
         managers: vec![manager_address(&manager).await?],
         advertise_address: it.address.clone(),
         listen_address: it.listen_address(),

@@ -48,7 +48,10 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
 }
 
 pub(super) async fn fetch_cluster(connection: &Connection) -> Result<v1::Cluster> {
-    let response = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+    let response = connection
+        .control()
+        .get_cluster(v1::GetClusterRequest { omit_tokens: true })
+        .await;
     let cluster = response.map_err(rpc_error)?.into_inner().cluster;
     cluster.context("the manager sent no cluster")
 }

@@ -178,7 +178,10 @@ async fn warn_if_pools_differ(dirs: &DevDirs, requested: &PoolArgs) -> Result<()
         return Ok(());
     }
     let connection = Connection::open(&Host::Socket(dirs.socket())).await?;
-    let response = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+    let response = connection
+        .control()
+        .get_cluster(v1::GetClusterRequest { omit_tokens: true })
+        .await;
     let cluster = response.map_err(rpc_error)?.into_inner().cluster;
     let pools = address_pools(&cluster.and_then(|cluster| cluster.spec).unwrap_or_default())?;
     if !requested.matches(&pools) {

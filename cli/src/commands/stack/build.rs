@@ -142,7 +142,10 @@ pub(super) async fn build_images(
         return skip_builds(connection, &builds, omissions).await.map(|()| images);
     }
     // Check that the daemon is a manager before building anything: a worker would reject the stack.
-    let cluster = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+    let cluster = connection
+        .control()
+        .get_cluster(v1::GetClusterRequest { omit_tokens: true })
+        .await;
     cluster.map_err(rpc_error)?;
     for (service, mut build) in builds {
         let is_optional = policy == BuildPolicy::Auto && !build.always;

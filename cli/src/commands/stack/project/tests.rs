@@ -83,6 +83,7 @@ fn cluster(is_remote: bool, nodes: u64) -> Cluster {
         },
         manager: None,
         key_digest: None,
+        root_step: 0,
     };
     let nodes: Vec<Node> = (1..=nodes).map(node).collect();
     Cluster {
