@@ -38,6 +38,7 @@ mod settings;
 mod stack_errors;
 mod stack_history;
 mod team;
+mod trust;
 mod updates;
 mod volumes;
 

@@ -123,6 +123,7 @@ impl<'a> Operator<'a> {
             Action::Restore(kind) => self.restore(role, service, kind),
             Action::Move => self.move_volume(role, service),
             Action::Mirror => self.ask_for_mirror(role, service),
+            Action::RotateRoot => self.power_on().and_then(|()| self.testbed.rotate_root(role)),
             Action::Drain => self.drain(role, service, false),
             Action::DrainWithVolumes => self.drain(role, service, true),
             Action::Reboot => self.reboot(&[self.node_of(service)?]),

@@ -37,6 +37,7 @@ pub(super) enum Action {
     Move,
     /// Asks for a mirror. DRBD cannot run in the hosts' namespaces, so the request must be refused and change nothing.
     Mirror,
+    RotateRoot,
     Drain,
     DrainWithVolumes,
     Reboot,
@@ -85,7 +86,7 @@ enum Target {
 }
 
 /// Each action with its name in a script, its target and its relative frequency.
-const ACTIONS: [(Action, &str, Target, usize); 31] = [
+const ACTIONS: [(Action, &str, Target, usize); 32] = [
     (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
     (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
     (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
@@ -128,6 +129,7 @@ const ACTIONS: [(Action, &str, Target, usize); 31] = [
     ),
     (Action::Move, "move", Target::Stateful, 4),
     (Action::Mirror, "mirror", Target::Stateful, 0),
+    (Action::RotateRoot, "rotate-root", Target::Nothing, 0),
     (Action::Drain, "drain", Target::Any, 2),
     (
         Action::DrainWithVolumes,
@@ -154,6 +156,7 @@ impl Action {
                 | Self::Restore(_)
                 | Self::Move
                 | Self::Mirror
+                | Self::RotateRoot
                 | Self::Drain
                 | Self::DrainWithVolumes
         )
@@ -208,6 +211,9 @@ pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<
         }
         if action == Action::Move && steps.len() >= super::STEPS / 2 && dice.roll(3) == 0 {
             action = Action::Mirror;
+        }
+        if action == Action::Prune && steps.len() >= super::STEPS / 2 && dice.roll(2) == 0 {
+            action = Action::RotateRoot;
         }
         let is_operator = match action {
             Action::Reboot | Action::RebootAll | Action::PowerOff | Action::Break(_) | Action::Repair => {

@@ -143,6 +143,22 @@ impl Testbed {
         json_lines(&outcome.stdout)
     }
 
+    /// Replaces the root CA, and renews the context that has not followed the rotation.
+    pub(super) fn rotate_root(&self, role: Role) -> Result<Outcome> {
+        let outcome = self.run(role, "cluster ca --rotate")?;
+        if role == Role::Admin {
+            ensure!(outcome.has_succeeded, "{outcome}");
+            ensure!(
+                !self.run(Role::Operator, "service ls")?.has_succeeded,
+                "the old root still admits a user"
+            );
+            let root = self.run(role, "cluster ca --fingerprint")?.stdout;
+            self.client
+                .shoal(&["context", "renew", "operator", "--root", root.trim()])?;
+        }
+        Ok(outcome)
+    }
+
     fn execute(&self, role: Role, line: &str) -> Result<Outcome> {
         let context = if role == Role::Admin { "admin" } else { "operator" };
         let args: Vec<_> = ["--context", context]

@@ -1,0 +1,160 @@
+//! Rotations of the root CA, limited join tokens, the images of workers, and the audit of a node's own socket.
+
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{
+    Host, Lan, SLEEP, WAIT_TIMEOUT, api_command, cluster, finish, join, leader, until, wait_nodes,
+};
+use std::process::Stdio;
+
+fn shoal(host: &Host, line: &str) -> Result<String> {
+    Ok(host.shoal(&Vec::from_iter(line.split(' ')))?.trim().to_owned())
+}
+
+fn expect_refusal(host: &Host, line: &str, reason: &str) -> Result<()> {
+    let error = host.shoal_fails(1, &Vec::from_iter(line.split(' ')))?;
+    ensure!(error.contains(reason), "{line}: {error}");
+    Ok(())
+}
+
+fn add_context(laptop: &Host, name: &str, text: &str) -> Result<()> {
+    laptop.write_file("/srv/context.toml", text)?;
+    shoal(laptop, &format!("context import {name} /srv/context.toml")).map(drop)
+}
+
+fn expect_only_root(hosts: &[Host], root: &str) -> Result<()> {
+    for host in hosts {
+        ensure!(
+            std::fs::read_to_string(host.state_dir().join("node/ca.pem"))?.trim() == root,
+            "{} has other roots",
+            host.name()
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_rotation_restarts_no_task_and_locks_the_old_root_out() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one", "two"], &["three"])?;
+    let (one, laptop) = (&hosts[0], lan.client("laptop")?);
+    one.create("web", &["--mode", "global"], &SLEEP)?;
+    one.wait_running("web", 3)?;
+    let (tasks, old) = (shoal(one, "service ps -q web")?, shoal(one, "cluster ca")?);
+    let ann = shoal(one, "cluster client-cert --name ann")?;
+    add_context(&laptop, "ann", &ann)?;
+    add_context(&laptop, "bob", &shoal(one, "cluster client-cert --name bob")?)?;
+    let mut shell = laptop
+        .shoal_command(&[
+            "--context",
+            "ann",
+            "exec",
+            tasks.lines().next().context("no task")?,
+            "sleep",
+            "601",
+        ])
+        .stderr(Stdio::null())
+        .spawn()?;
+    until("the open stream", WAIT_TIMEOUT, || {
+        shoal(one, "audit --user ann --result ok")?
+            .find("sleep")
+            .context("no record")
+    })?;
+
+    let new = shoal(&laptop, "--context bob cluster ca --rotate")?;
+    ensure!(new != old);
+    expect_only_root(&hosts, &new)?;
+    until("the stream to end", WAIT_TIMEOUT, || {
+        shell.try_wait()?.context("still open")
+    })?;
+    expect_refusal(&laptop, "--context ann node ls", "context renew")?;
+    // This client accepts the managers, so only they can refuse.
+    ensure!(ann.contains(&old));
+    add_context(&laptop, "mixed", &ann.replace(&old, &new))?;
+    laptop.shoal_fails(1, &["--context", "mixed", "node", "ls"])?;
+
+    let output = api_command(&hosts[1], "docker")
+        .args(["swarm", "ca", "--rotate", "--quiet"])
+        .output()?;
+    let newest = shoal(one, "cluster ca")?;
+    ensure!(output.status.success() && newest != new, "{output:?}");
+    expect_only_root(&hosts, &newest)?;
+    let root = shoal(one, "cluster ca --fingerprint")?;
+    shoal(&laptop, &format!("context renew ann --root {root}"))?;
+    shoal(&laptop, "--context ann user rm bob")?;
+    expect_refusal(&laptop, &format!("context renew bob --root {root}"), "revoked")?;
+    ensure!(shoal(one, "service ps -q web")? == tasks);
+    laptop.finish_bare()?;
+    finish(hosts)
+}
+
+#[test]
+fn a_rotation_outlasts_its_leader_and_absent_nodes_return() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one", "two", "three"], &["four"])?;
+    let name = leader(&hosts[0])?;
+    hosts.sort_by_key(|it| it.name() != name);
+    hosts[3].kill_daemon()?;
+    let new = shoal(&hosts[0], "cluster ca --rotate --detach")?;
+    hosts[0].kill_daemon()?;
+    wait_nodes(&hosts[1], 2)?;
+    ensure!(shoal(&hosts[1], "cluster ca --rotate --skip-down")? == new);
+    let status = String::from_utf8(hosts[1].shoal_output(&["status"])?.stdout)?;
+    ensure!(status.contains("missed a rotation"), "{status}");
+    for index in [0, 3] {
+        hosts[index].start_daemon()?;
+        join(&hosts[index], &hosts[1], "worker")?;
+    }
+    ensure!(wait_nodes(&hosts[0], 4)?.len() == 4);
+    expect_only_root(&hosts, &new)?;
+    finish(hosts)
+}
+
+#[test]
+fn limited_tokens_end_and_reading_a_token_is_recorded() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &[])?;
+    hosts.extend([lan.host("two")?, lan.host("three")?]);
+    let command = |flags: &str| -> Result<String> {
+        let output = shoal(&hosts[0], &format!("cluster join-token {flags} worker"))?;
+        Ok(output.rsplit_once("shoal ").context("no command")?.1.to_owned())
+    };
+    let (once, revoked) = (command("--once")?, command("--expires 1h")?);
+    shoal(&hosts[1], &once)?;
+    for line in [once, command("--expires 1ms")?] {
+        expect_refusal(&hosts[2], &line, "no longer")?;
+    }
+    let reads = || shoal(&hosts[0], "audit").map(|it| it.matches("read the join tokens").count());
+    shoal(&hosts[0], "cluster info")?;
+    ensure!(reads()? == 0);
+    command("--rotate")?;
+    ensure!(reads()? == 1);
+    expect_refusal(&hosts[2], &revoked, "no longer")?;
+    finish(hosts)
+}
+
+#[test]
+fn a_workers_image_needs_approval_and_its_socket_is_audited() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one", "two"], &["three"])?;
+    let (follower, worker) = (&hosts[1], &hosts[2]);
+    let create = |name: &str| format!("service create --init --name {name} 127.0.0.1:9/{name} sleep 600");
+    for name in ["app", "db"] {
+        shoal(worker, &format!("image tag busybox:1 127.0.0.1:9/{name}"))?;
+        expect_refusal(follower, &create(name), "image tag --node three")?;
+    }
+    shoal(follower, "image tag --node three 127.0.0.1:9/app 127.0.0.1:9/app")?;
+    shoal(follower, &create("app"))?;
+    shoal(follower, "image save --node three -o /srv/db.tar 127.0.0.1:9/db")?;
+    expect_refusal(follower, &create("db"), "image tag --node three")?;
+    shoal(follower, "image load --node three -i /srv/db.tar")?;
+    shoal(follower, &create("db"))?;
+    until("the worker's records", WAIT_TIMEOUT, || {
+        let log = shoal(follower, "audit --user socket:0@three --result ok")?;
+        ensure!(
+            log.matches("Local/ImageTag").count() == 2 && log.contains("busybox:1 127.0.0.1:9/db"),
+            "{log}"
+        );
+        Ok(())
+    })?;
+    finish(hosts)
+}
