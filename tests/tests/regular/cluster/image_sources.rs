@@ -10,6 +10,7 @@ const RANDOM_BYTES: u64 = 3_000_000;
 
 /// Runs `image` as a service of that name with these flags, and returns the whole copies that each host sent.
 fn deploy(hosts: &[Host], (image, size): (&str, u64), flags: &str, tasks: usize) -> Result<Vec<u64>> {
+    super::images::approve(hosts, 1, image)?;
     let sent = || hosts.iter().map(Host::bytes_sent).collect::<Result<Vec<_>>>();
     let before = sent()?;
     let create = format!(

@@ -36,6 +36,7 @@ fn image_on_one_worker_runs_everywhere() -> Result<()> {
     let hosts = empty_cluster(&lan, &HostOptions::default())?;
     // The manager that receives the request does not have the image.
     hosts[1].load_busybox()?;
+    approve(&hosts, 1, "busybox:1")?;
     check_remote_save(&hosts[0])?;
     hosts[0].create("web", &["--replicas", "1"], &SLEEP)?;
     hosts[0].shoal(&["service", "scale", "web=6"])?;
@@ -60,12 +61,14 @@ fn needed_images_and_volumes_survive_prunes_and_the_loss_of_a_node() -> Result<(
         })
     };
     hosts[2].import_random(APP, 1)?;
+    approve(&hosts, 2, APP)?;
     let old = run(&hosts[2], "image ls -q")?;
     run(
         &hosts[0],
         &format!("service create -d --name web --replicas 0 --mount source=data,target=/data {APP} true"),
     )?;
     hosts[2].import_random(APP, 2)?;
+    approve(&hosts, 2, APP)?;
     run(&hosts[0], &format!("service update -d --image {APP} web"))?;
     run(&hosts[2], "image prune -af")?;
     wait_for_both(&hosts[0])?;
@@ -102,7 +105,9 @@ fn mounted_image_is_distributed_too() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = empty_cluster(&lan, &HostOptions::default())?;
     hosts[1].load_busybox()?;
+    approve(&hosts, 1, "busybox:1")?;
     hosts[2].import_busybox("site:1")?;
+    approve(&hosts, 2, "site:1")?;
     let flags = [
         "--mode",
         "global",
@@ -284,4 +289,11 @@ fn daemon_pulls_from_registry_mirror() -> Result<()> {
     host.shoal(&["run", "--rm", "--network=none", "127.0.0.1:9/hello:1", "about"])?;
     drop(registry);
     host.finish()
+}
+
+/// Approves an image that was loaded through a worker's own socket.
+pub(super) fn approve(hosts: &[Host], worker: usize, name: &str) -> Result<()> {
+    hosts[0]
+        .shoal(&["image", "tag", "--node", hosts[worker].name(), name, name])
+        .map(drop)
 }

@@ -14,6 +14,7 @@ fn foreign_image_on_a_worker_is_not_scheduled() -> Result<()> {
     let archive = hosts[1].dir().join("foreign.tar");
     std::fs::write(&archive, busybox_archive(FOREIGN)?)?;
     hosts[1].shoal(&["image", "load", "--input", &archive.display().to_string()])?;
+    super::images::approve(&hosts, 1, "busybox:1")?;
     hosts[0].try_create("web", &["--detach"], &SLEEP)?;
     until("the reason to be reported", WAIT_TIMEOUT, || {
         let why = hosts[0].shoal(&["service", "why", "web"])?;

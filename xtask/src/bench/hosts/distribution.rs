@@ -16,6 +16,7 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = LargeCluster::new(dist, nodes)?;
     let (manager, origin) = (&cluster.hosts[0], &cluster.hosts[nodes - 1]);
     let image_bytes = origin.import_random(IMAGE, u64::try_from(megabytes)? * 1_000_000)?;
+    manager.shoal(&["image", "tag", "--node", origin.name(), IMAGE, IMAGE])?;
     let sent = || {
         cluster
             .hosts
