@@ -52,6 +52,11 @@ pub(crate) async fn run(program: &str, args: impl IntoIterator<Item = impl AsRef
         .output()
         .await?;
     let words = Vec::from_iter(String::from_utf8_lossy(&output.stderr).split_whitespace()).join(" ");
+    if words.contains("held open") {
+        return Err(io::Error::other(
+            "a process of the host still has the volume's files or device open; end that process",
+        ));
+    }
     output
         .status
         .success()

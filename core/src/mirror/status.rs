@@ -23,6 +23,10 @@ pub fn trouble(view: &StoreView, mirror: &Mirror) -> Option<String> {
     let name = |copy: &MirrorCopy| host(view, &copy.node).to_owned();
     let failure = |copy: &MirrorCopy| match (is_lost(view, &copy.node), copy.report.fault.as_str()) {
         (true, _) => Some(format!("node {} is down", name(copy))),
+        // Deposing detaches a healthy disk too.
+        (_, "") if mirror.is_deposed && copy.node != mirror.primary.node => {
+            has_failed(view, copy).then(|| format!("node {} is stepping down", name(copy)))
+        }
         (_, "") => has_failed(view, copy).then(|| format!("the disk on node {} has failed", name(copy))),
         (_, fault) => Some(format!("on node {}, {fault}", name(copy))),
     };
@@ -40,7 +44,15 @@ pub fn trouble(view: &StoreView, mirror: &Mirror) -> Option<String> {
     if !mirror.error.is_empty() {
         return Some(format!("the conversion has failed: {}", mirror.error));
     }
-    if let Some(cause) = failure(&mirror.primary).filter(|_| mirror.handover != Handover::Promoting) {
+    // The copy for a move makes progress even if the primary's file system has failed.
+    let is_leaving = match mirror.handover {
+        Handover::None => {
+            mirror.target.is_some() && mirror.primary.report.is_serving && !has_failed(view, &mirror.primary)
+        }
+        Handover::Stopping => false,
+        Handover::Promoting => true,
+    };
+    if let Some(cause) = failure(&mirror.primary).filter(|_| !is_leaving) {
         return Some(if has_failed(view, &mirror.primary) {
             format!(
                 "{cause}, and the standby cannot take over; {}",

@@ -37,7 +37,7 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
         if used >= FULL_PERCENT {
             problems.push(subject.has(
                 "mirror-full",
-                format!("it is {used}% full"),
+                format!("it is {used}% full, in bytes or in the number of files"),
                 format!("raise `x-shoal.mirror`, or run `shoal volume update {name} --mirror SIZE`"),
             ));
         }

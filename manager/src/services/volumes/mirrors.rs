@@ -15,6 +15,7 @@ use shoal_core::{
     },
     model::{Handover, NodeId},
     request::{MirrorChange, MirrorSync, Request as Write},
+    volumes::holds::is_lost,
 };
 use std::collections::BTreeSet;
 use tonic::{Request, Response, Status};
@@ -40,7 +41,8 @@ impl Mirrors for VolumesService {
             Some(Change::Standby(node)) => MirrorChange::Standby(node),
             _ => return Err(Malformed::new("change", "is missing").into()),
         };
-        let probes = if change == MirrorChange::Delete {
+        let is_deletion = change == MirrorChange::Delete;
+        let probes = if is_deletion {
             Probes::new()
         } else {
             self.mirrors.probe(vec![name.clone()]).await
@@ -51,9 +53,22 @@ impl Mirrors for VolumesService {
         let obstacle = mirror::of(&view, &name)
             .filter(|_| is_sized)
             .and_then(|it| status::failover_obstacle(&view, &name, it));
-        Ok(Response::new(v1::ChangeMirrorResponse {
-            warnings: Vec::from_iter(obstacle.map(|it| format!("volume {name} cannot fail over: {it}"))),
-        }))
+        let ended = view
+            .cluster_volume(&name)
+            .and_then(|it| it.mirror.as_ref())
+            .filter(|_| is_deletion);
+        let absent = ended
+            .into_iter()
+            .flat_map(|it| &it.retired)
+            .filter(|it| is_lost(&view, it));
+        let mut warnings = Vec::from_iter(absent.map(|it| {
+            format!(
+                "node {} is down, and still has a copy of {name}",
+                status::host(&view, it)
+            )
+        }));
+        warnings.extend(obstacle.map(|it| format!("volume {name} cannot fail over: {it}")));
+        Ok(Response::new(v1::ChangeMirrorResponse { warnings }))
     }
 
     async fn sync_mirror(
