@@ -65,12 +65,15 @@ impl Resource {
         Ok(())
     }
 
+    /// Returns whether a file has been deleted. The copy then lasts only until its device is released.
+    pub fn is_deleted(&self) -> bool {
+        self.loops()
+            .iter()
+            .any(|it| backing_file(it).ends_with(" (deleted)\n"))
+    }
+
     fn check_owner(&self, device: &str) -> io::Result<()> {
-        let file = std::fs::read_to_string(format!(
-            "{}/loop/backing_file",
-            device.replace("/dev", "/sys/block")
-        ))
-        .unwrap_or_default();
+        let file = backing_file(device);
         match Path::new(&file).parent() {
             Some(dir) if dir.file_name() != self.dir.file_name() => Err(io::Error::other(format!(
                 "{device} is in use for {}",
@@ -88,6 +91,14 @@ impl Resource {
         }
         Ok(())
     }
+}
+
+fn backing_file(device: &str) -> String {
+    std::fs::read_to_string(format!(
+        "{}/loop/backing_file",
+        device.replace("/dev", "/sys/block")
+    ))
+    .unwrap_or_default()
 }
 
 fn reserve(path: &Path, bytes: u64) -> io::Result<()> {

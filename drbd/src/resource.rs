@@ -23,6 +23,8 @@ use tokio::time::{sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A handler that has not resumed I/O by then has died.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The new name of the file that DRBD creates before a resynchronisation, so that a later one is not forgotten with it.
+const SEEN_RESYNC: &str = "resynced.seen";
 
 impl Resource {
     /// Writes the resource's file. One of the addresses must be the host's.
@@ -59,6 +61,13 @@ impl Resource {
         fs::read_to_string(self.run_dir().join("term")).ok()?.parse().ok()
     }
 
+    /// Returns `Observation::has_resynced`. Call it after `status`.
+    pub fn has_resynced(&self) -> io::Result<bool> {
+        let seen = self.run_dir().join(SEEN_RESYNC);
+        unless_missing(fs::rename(self.run_dir().join("resynced"), &seen))?;
+        seen.try_exists()
+    }
+
     /// Carries out an action. Before `Detach` and `Down`, the caller kills the containers.
     pub async fn execute(&self, action: Action, mirror: &Mirror, is_standby: bool) -> io::Result<()> {
         let (minor, device) = (self.minor().to_string(), self.status()?.map(|it| it.device));
@@ -87,6 +96,7 @@ impl Resource {
                 Err(_elapsed) => run("drbdsetup", ["resume-io", &minor]).await,
             },
             Action::Demote => run("drbdsetup", ["secondary", &minor]).await,
+            Action::ForgetResync => unless_missing(fs::remove_file(self.run_dir().join(SEEN_RESYNC))),
             Action::Detach => run("drbdsetup", ["detach", &minor, "--force"]).await,
             Action::Down => {
                 if device.is_some_and(|it| it.is_suspended && it.disk == Disk::Diskless) {

@@ -47,6 +47,8 @@ pub struct Observation {
     pub is_mounted: bool,
     /// Whether `Handover::Promoting` has lasted for `PATIENCE`.
     pub has_waited: bool,
+    /// Whether the disk has begun to receive a resynchronisation since the last `ForgetResync`.
+    pub has_resynced: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +64,8 @@ pub enum Action {
     /// Lets a suspended primary write alone.
     Continue,
     Demote,
+    /// Forgets the resynchronisations that the last observation has shown.
+    ForgetResync,
     /// Kills the volume's containers, and detaches the disk.
     Detach,
     /// Kills the containers, fails the suspended I/O, unmounts the volume and removes the device.
@@ -108,6 +112,10 @@ pub fn depose(device: Device) -> Action {
 fn as_standby(mirror: &Mirror, device: Device, seen: &Observation) -> Option<Step> {
     if device.is_primary || device.disk == Disk::Diskless {
         return Some(act(depose(device)));
+    }
+    // A primary that has missed the end of a resynchronisation writes alone without asking, so it must confirm that end.
+    if seen.has_resynced && (device.link != Link::StandAlone || mirror.handover == Handover::Promoting) {
+        return Some(after(Proposal::Restart, Action::ForgetResync));
     }
     let primary = &mirror.primary.report;
     let may_return = primary.is_serving && primary.state == CopyState::Current && !seen.has_waited;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proposal {
-    /// Either node is about to attach its disk, after a reboot or a disk error.
+    /// Either node is about to attach its disk, after a reboot or a disk error, or the standby may have fallen behind.
     Restart,
     /// The primary is about to write alone.
     Drop,

@@ -26,6 +26,7 @@ pub(crate) enum Check {
     CompareGeneration,
     PromoteOnlyInSync,
     NoRestartSinceSync,
+    NoResyncSinceSync,
     AddOnlyUpToDate,
     AskAfterRestart,
     DetachBeforeResume,
@@ -164,6 +165,10 @@ impl World {
                 self.calls.clear();
                 self.late.clear();
             }
+            155..175 if self.pair.device(at).is_some_and(|it| it.link == Link::Syncing) => {
+                self.pair.lose_end_of_resync();
+                self.is_partitioned = true;
+            }
             _ => {}
         }
     }
@@ -237,6 +242,7 @@ impl World {
                 term: self.pair.sides[at].term,
                 is_mounted,
                 has_waited: self.rng.chance(500),
+                has_resynced: self.pair.has_resynced(at) && self.omitted != Some(Check::NoResyncSinceSync),
             },
         );
         match (self.omitted, step.action) {
@@ -329,6 +335,7 @@ mod tests {
             Check::CompareGeneration,
             Check::PromoteOnlyInSync,
             Check::NoRestartSinceSync,
+            Check::NoResyncSinceSync,
             Check::AddOnlyUpToDate,
             Check::AskAfterRestart,
             Check::DetachBeforeResume,

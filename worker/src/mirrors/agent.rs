@@ -248,8 +248,17 @@ impl Agent {
             term: resource.term(),
             is_mounted: resource.is_mounted(),
             has_waited: self.asked_at.is_some_and(|it| it.elapsed() >= PATIENCE),
+            has_resynced: resource.has_resynced()?,
         };
         let mut step = protocol::next(&own.mirror, &own.node, &seen);
+        // A deleted copy is rebuilt like a failed one, once it is not the only current copy.
+        let is_spare = !own.is_primary()
+            && seen
+                .device
+                .is_some_and(|it| it.link == Link::Connected && it.peer == Disk::UpToDate);
+        if step == Step::default() && is_spare && resource.is_deleted() {
+            step.action = Some(Action::Detach);
+        }
         if step == Step::default() {
             step.proposal = self
                 .serving

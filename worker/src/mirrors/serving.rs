@@ -290,6 +290,11 @@ impl Volume<'_> {
     async fn maintain(&self, mirror: &Mirror) -> io::Result<()> {
         let (root, used) = (self.resource.mount_point(), self.resource.used_percent().await?);
         self.state.send_modify(|it| it.used_percent = Some(used));
+        if self.resource.is_deleted() {
+            return Err(Error::other(
+                "the copy's files were deleted; run `shoal volume move` before the node restarts",
+            ));
+        }
         self.grow(mirror).await?;
         self.discard_staged().await?;
         // The files that a restore has replaced become a plain volume, as they do without a mirror.

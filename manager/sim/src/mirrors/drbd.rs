@@ -27,6 +27,8 @@ pub(super) struct Side {
     cached: Option<u64>,
     pub(super) term: Option<u64>,
     pub(super) discards: bool,
+    /// The received resynchronisations that its node has not seen, and those that it has seen but not forgotten.
+    resyncs: [u32; 2],
 }
 
 #[derive(Debug)]
@@ -50,6 +52,7 @@ impl Default for Pair {
             cached: None,
             term: None,
             discards: false,
+            resyncs: [0; 2],
         };
         Self {
             sides: [side.clone(), side],
@@ -63,6 +66,12 @@ impl Pair {
     /// Makes a side give up its own writes at the next connection.
     pub fn discard(&mut self, at: usize) {
         self.sides[at].discards = true;
+    }
+
+    pub(super) fn has_resynced(&mut self, at: usize) -> bool {
+        let [new, seen] = &mut self.sides[at].resyncs;
+        *seen += std::mem::take(new);
+        *seen > 0
     }
 
     pub fn device(&self, at: usize) -> Option<Device> {
@@ -155,6 +164,7 @@ impl Pair {
                     self.sides[1 - at].cached = None;
                 }
             }
+            Action::ForgetResync => side.resyncs[1] = 0,
             Action::Detach => self.fail_disk(at),
             Action::Down => {
                 (side.is_suspended, side.cached) = (false, None);
@@ -175,6 +185,7 @@ impl Pair {
     pub fn power_cut(&mut self, at: usize) {
         self.lose_link();
         let side = &mut self.sides[at];
+        side.resyncs = [0; 2];
         if let Some(write) = side.cached.take() {
             side.writes.remove(&write);
             side.history = side.history.min(History::Shared);
@@ -189,9 +200,29 @@ impl Pair {
         ) = (false, false, false, Link::StandAlone, Disk::Diskless, None);
     }
 
+    /// A primary suspends its I/O only if it has a disk, and does not know its peer to be inconsistent.
     pub fn lose_link(&mut self) {
-        for side in self.sides.iter_mut().filter(|it| it.link >= Link::Syncing) {
-            (side.link, side.is_suspended) = (Link::Connecting, side.is_primary);
+        let peers = [1, 0].map(|it| self.sides[it].disk);
+        for (side, peer) in self
+            .sides
+            .iter_mut()
+            .zip(peers)
+            .filter(|it| it.0.link >= Link::Syncing)
+        {
+            side.link = Link::Connecting;
+            side.is_suspended = side.is_primary && side.disk != Disk::Diskless && peer != Disk::Inconsistent;
+        }
+    }
+
+    /// Loses the link after the target has completed a resynchronisation, but before the source knows.
+    pub(super) fn lose_end_of_resync(&mut self) {
+        if self
+            .sides
+            .iter()
+            .all(|it| it.link == Link::Syncing && it.disk != Disk::Diskless)
+        {
+            self.synchronise();
+            self.sides.iter_mut().for_each(|it| it.link = Link::Connecting);
         }
     }
 
@@ -212,6 +243,7 @@ impl Pair {
                 (target.history, target.disk, source.disk, source.is_suspended) =
                     (History::Partial, Disk::Inconsistent, Disk::UpToDate, false);
                 (target.cached, source.cached) = (None, None);
+                target.resyncs[0] += 1;
                 Link::Syncing
             }
             Link::Syncing => {

@@ -11,7 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// Each scenario continues the one before it. The last one shows that DRBD alone would serve old data.
 const SCENARIOS: [(&str, &str); 7] = [
     ("a second primary", "activate 0, write 0, activate 1"),
-    ("a lost standby", "cut 1, continue 0, write 0, heal 1"),
+    ("a lost standby", "cut 1, continue 0, write 0, heal 1, resynced 1"),
     (
         "a deposed primary",
         "cut 1, disconnect 1, activate 1, write 1, disconnect 0, detach 0, down 0, heal 1, attach 0, discard 0, connect 1",
@@ -123,6 +123,7 @@ impl Comparison {
             "disconnect" => (Action::Disconnect, "admin disconnect --force"),
             "activate" => (Action::Activate, "admin primary & answer kill -0 $!"),
             "continue" => (Action::Continue, "answer grep -q ' s-' /proc/drbd"),
+            "resynced" => (Action::ForgetResync, "rm resynced"),
             "demote" => (Action::Demote, "admin secondary"),
             "detach" => (Action::Detach, "drbdsetup detach 7800 --force"),
             // The write that has waited must fail.

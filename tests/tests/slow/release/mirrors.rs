@@ -90,6 +90,8 @@ fn convert_both_ways(site: &mut Site<'_>) -> Result<()> {
 }
 
 fn restore(site: &Site<'_>) -> Result<()> {
+    // The machines share no folder, and the leader reads the store too.
+    site.place_primary(true)?;
     let before = site.acknowledged.lock().unwrap().len();
     let primary = &site.machines[site.roles()?[0]];
     primary.run("shoal backup store create own /srv/own; shoal volume backup shop_data --to own")?;
@@ -119,6 +121,12 @@ fn grow_and_move(site: &Site<'_>) -> Result<()> {
 }
 
 fn maintain(site: &mut Site<'_>) -> Result<()> {
+    let standby = &site.machines[site.roles()?[1]];
+    standby.run("rm -r /var/lib/shoal/volumes/.mirrors/shop_data")?;
+    until("a new copy", TIMEOUT, || {
+        standby.run("sleep 2; test -e /var/lib/shoal/volumes/.mirrors/shop_data/created")
+    })?;
+    site.check("a deleted copy")?;
     site.restart_daemons()?;
     site.machines[site.roles()?[0]].reboot()?;
     site.check("a reboot")?;
