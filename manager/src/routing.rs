@@ -68,10 +68,7 @@ impl Router {
 
     async fn dispatch<S>(self, inner: S, request: Request<Body>) -> Response<Body>
     where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
-            + Clone
-            + Send
-            + 'static,
+        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone,
     {
         let path = request.uri().path();
         let caller = request.extensions().get::<Caller>();
@@ -90,7 +87,7 @@ impl Router {
                 Err(error) => read_error_status(&error).into_http(),
             },
             Some(Route::Node) if approval::names_images(path) => {
-                self.clone().route_and_approve(inner, request).await
+                self.clone().route_and_approve(request).await
             }
             Some(Route::Node) => self.0.nodes.route(request).await,
             Some(Route::Leader | Route::Here) | None => call_local(inner, request).await,

@@ -8,14 +8,13 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use shoal_api::{
     audit::{decode, object_names},
-    convert::error_details,
+    convert::{Details, error_details, status},
     limits::MAX_MESSAGE_BYTES,
     v1::{self, ca_client::CaClient, image_progress::Progress},
 };
 use shoal_core::{model::NodeId, request::MAX_APPROVED_IMAGES, store::format};
 use std::convert::Infallible;
 use tonic::{Code, Status, body::Body};
-use tower::Service;
 
 const PREFIX: &str = "/shoal.v1.Local/";
 
@@ -75,13 +74,7 @@ impl ImageNames {
 }
 
 impl Router {
-    pub(super) async fn route_and_approve<S>(self, inner: S, mut request: Request<Body>) -> Response<Body>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
-            + Clone
-            + Send
-            + 'static,
-    {
+    pub(super) async fn route_and_approve(self, mut request: Request<Body>) -> Response<Body> {
         let headers = request.headers().clone();
         let worker = self.0.nodes.named_worker(&headers).await;
         let Some(worker) = worker.filter(|_| self.0.handle.view().version() >= format::TRUST) else {
@@ -94,7 +87,7 @@ impl Router {
             return Response::from_parts(head, body);
         }
         let frames = futures::stream::unfold((body, names), move |(mut body, mut names)| {
-            let (router, inner, worker) = (self.clone(), inner.clone(), worker.clone());
+            let (router, worker) = (self.clone(), worker.clone());
             async move {
                 let mut result = body.frame().await?;
                 if let Some(data) = result.as_ref().ok().and_then(Frame::data_ref) {
@@ -102,7 +95,7 @@ impl Router {
                 }
                 if let Some(trailers) = result.as_mut().ok().and_then(Frame::trailers_mut)
                     && Status::from_header_map(trailers).is_some_and(|it| it.code() == Code::Ok)
-                    && let Err(error) = router.approve(inner, &worker, &names.names).await
+                    && let Err(error) = router.approve(&worker, &names.names).await
                 {
                     *trailers = failure_trailers(&error);
                 }
@@ -112,13 +105,7 @@ impl Router {
         Response::from_parts(head, Body::new(StreamBody::new(frames)))
     }
 
-    async fn approve<S>(self, inner: S, worker: &NodeId, names: &[String]) -> Result<(), Status>
-    where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
-            + Clone
-            + Send
-            + 'static,
-    {
+    async fn approve(self, worker: &NodeId, names: &[String]) -> Result<(), Status> {
         let mut images = Vec::new();
         // A reference with a digest needs no approval.
         for name in names {
@@ -151,7 +138,8 @@ impl Router {
                 via: None,
                 scope: CallScope::All,
             });
-            let (router, inner) = (self.clone(), inner.clone());
+            // The layer wraps each service separately, so the inner one of the call has no `Ca`.
+            let (router, inner) = (self.clone(), self.0.relay_server.services.clone());
             async move { Ok::<_, Infallible>(router.0.leader.route(inner, request).await) }
         });
         CaClient::new(tower::util::BoxService::new(leader))
@@ -164,5 +152,9 @@ impl Router {
 fn failure_trailers(error: &Status) -> http::HeaderMap {
     let cause = error_details(error).message;
     let message = format!("the node has the image, but services cannot use its name yet: {cause}");
-    Status::aborted(message).into_http::<()>().into_parts().0.headers
+    status(Details::new(v1::ErrorCode::Unavailable, message).with_hint("repeat the command"))
+        .into_http::<()>()
+        .into_parts()
+        .0
+        .headers
 }
