@@ -126,6 +126,7 @@ fn a_file_restores_a_destroyed_cluster_on_new_machines() -> Result<()> {
     join(&two, &one, "worker")?;
     // Only the worker has the image, and it runs all the tasks.
     two.load_busybox()?;
+    shoal(&one, "image tag --node two busybox:1 busybox:1")?;
     shoal(&one, "node update --availability pause one")?;
     deploy_shop(&one)?;
     let token = shoal(&one, "cluster join-token --quiet worker")?;
