@@ -138,7 +138,8 @@ impl Resource {
             self.dir.join("created"),
             tokio::fs::metadata(self.image()).await.ok(),
         );
-        let existing = image.filter(|_| marker.exists() && self.dir.join("metadata").exists());
+        let existing =
+            image.filter(|_| marker.exists() && self.dir.join("metadata").exists() && !self.is_deleted());
         if existing.is_none() {
             if !may_create {
                 return Err(io::Error::other(format!(
@@ -147,6 +148,7 @@ impl Resource {
                 )));
             }
             unless_missing(tokio::fs::remove_file(&marker).await)?;
+            self.release_loops().await?;
         }
         self.allocate(existing.as_ref().map_or(size, fs::Metadata::len))
             .await?;

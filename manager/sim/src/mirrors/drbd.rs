@@ -88,13 +88,16 @@ impl Pair {
         } else {
             Disk::Unknown
         };
-        is_configured.then_some(Device {
-            is_primary,
-            link,
-            disk,
-            peer,
-            is_suspended,
-        })
+        // DRBD reports a secondary without a disk or a link as unconfigured.
+        (is_configured && (is_primary, link, disk) != (false, Link::StandAlone, Disk::Diskless)).then_some(
+            Device {
+                is_primary,
+                link,
+                disk,
+                peer,
+                is_suspended,
+            },
+        )
     }
 
     /// Fails if a write is acknowledged on top of data that lacks an acknowledged one.

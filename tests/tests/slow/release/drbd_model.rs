@@ -30,7 +30,7 @@ const SCENARIOS: [(&str, &str); 7] = [
     ),
     (
         "a stale standby",
-        "detach 0, write 1, disconnect 0, down 0, attach 0, activate 0, stale 0",
+        "detach 0, write 1, disconnect 0, attach 0, activate 0, stale 0",
     ),
 ];
 
