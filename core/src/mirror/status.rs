@@ -72,6 +72,8 @@ pub fn trouble(view: &StoreView, mirror: &Mirror) -> Option<String> {
             "{cause}, and only that node can confirm that the restarted primary has all writes; {}",
             remedy(standby)
         )),
+        // A new standby cannot connect before it has created its files, which is slow on some disks.
+        None if standby.report.size == 0 && !mirror.in_sync => None,
         None if !mirror.primary.report.is_connected => Some(format!(
             "connecting {} and {}, whose firewalls must accept UDP port {PORT} and the interface shoal-mirror",
             name(&mirror.primary),

@@ -89,6 +89,17 @@ fn bad_input_is_refused_before_anything_stops() {
 }
 
 #[test]
+fn firewalls_are_blamed_only_once_the_standby_has_its_files() {
+    let (mut world, _) = with_database();
+    add_node(&mut world, "n2");
+    change(&mut world, MirrorChange::Size(2 * GIB), "").unwrap();
+    let mut record = Mirror::clone(mirror::of(world.view(), "data").unwrap());
+    assert_eq!(mirror::status::trouble(world.view(), &record), None);
+    record.standby.as_mut().unwrap().report.size = record.size;
+    assert!(mirror::status::describe(world.view(), &record).contains("firewalls"));
+}
+
+#[test]
 fn a_stale_standby_takes_over_only_with_consent() {
     for last in [Proposal::Add, Proposal::Drop] {
         let (mut world, one) = with_database();
