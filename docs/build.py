@@ -10,6 +10,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -19,15 +20,15 @@ BOOK = Path("target/manual/book")
 LINK = re.compile(r"(?<=\]\()[^)\s]+(?=\))")
 
 
-def resolve(page, link):
+def resolve(page: Path, link: str) -> Path:
     return Path(os.path.normpath(page.parent / link)) if link else page
 
 
-def prose(page):
+def prose(page: Path) -> str:
     return re.sub(r"```.*?```", "", page.read_text(), flags=re.S)
 
 
-def links(page):
+def links(page: Path) -> Iterator[tuple[Path, str]]:
     """Yields the file and the anchor of each relative link."""
     if page.suffix == ".html":
         found = re.findall(r'<(?:a|img)\b[^>]* (?:href|src)="([^"]+)"', page.read_text())
@@ -40,7 +41,7 @@ def links(page):
 
 
 @functools.cache
-def anchors(page):
+def anchors(page: Path) -> list[str]:
     """Returns the ids of an HTML page, or those that GitHub gives to Markdown headings."""
     if page.suffix == ".html":
         return re.findall(r' id="([^"]+)"', page.read_text())
@@ -48,7 +49,7 @@ def anchors(page):
     return [re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings]
 
 
-def broken_links(pages):
+def broken_links(pages: list[Path]) -> Iterator[str]:
     for page in pages:
         for path, anchor in links(page):
             if not path.is_file():
@@ -57,7 +58,7 @@ def broken_links(pages):
                 yield f"{page}: {path} has no anchor {anchor}"
 
 
-def missing_sources():
+def missing_sources() -> Iterator[str]:
     for page in Path("docs/design").glob("*.md"):
         for path in re.findall(r"`([\w-]+/[\w./-]*(?:\.rs|\.proto|\.txt|/))`", prose(page)):
             if not Path(path).exists():
@@ -68,7 +69,7 @@ def missing_sources():
             yield f"docs/promises.md: there is no test {name}"
 
 
-def copy_sources(pages):
+def copy_sources(pages: list[Path]) -> None:
     """Copies the pages and the files that they link to, and writes mdBook's table of contents."""
     shutil.rmtree(SOURCE, ignore_errors=True)
     for path in {*pages, *(path for page in pages for path, _ in links(page))}:
@@ -78,12 +79,12 @@ def copy_sources(pages):
     (SOURCE / "SUMMARY.md").write_text(f"{summary}\n[All pages]({SUMMARY})\n")
 
 
-def exit_on(problems):
+def exit_on(problems: Iterable[str]) -> None:
     if report := "\n".join(problems):
         sys.exit(report)
 
 
-def main():
+def main() -> None:
     exit_on(broken_links([SUMMARY]))
     pages = [SUMMARY, *(path for path, _ in links(SUMMARY))]
     exit_on(f"{page}: is not in {SUMMARY}" for page in Path("docs").rglob("*.md") if page not in pages)

@@ -103,9 +103,12 @@ fn lint_sources() -> Result<()> {
 }
 
 fn clippy() -> Result<()> {
-    let mut clippy = cargo_for_tests("clippy");
-    clippy.args(["--all-targets", "--test=*", "--", "--deny", "warnings"]);
-    run_command(clippy)
+    // `--all-targets` leaves out the host tests, which have `test = false`, and overrides `--test`.
+    ["--all-targets", "--test=*"].into_iter().try_for_each(|targets| {
+        let mut clippy = cargo_for_tests("clippy");
+        clippy.args([targets, "--", "--deny", "warnings"]);
+        run_command(clippy)
+    })
 }
 
 /// Runs all tests except for the host tests. Those of the runtime and the network need root, and `programs` with crash

@@ -32,7 +32,7 @@ pub(super) fn install() -> Result<()> {
     })
 }
 
-/// Lints and type-checks the JavaScript and Python scenarios.
+/// Lints and type-checks the JavaScript and Python scenarios, and the manual's build script.
 pub(crate) fn lint() -> Result<()> {
     install_libraries()?;
     for (program, args) in [
@@ -40,23 +40,25 @@ pub(crate) fn lint() -> Result<()> {
         ("npm/node_modules/.bin/tsc", &["--project", "."]),
         ("python/packages/bin/ruff", &["check", "--no-cache"]),
         ("python/packages/bin/ruff", &["format", "--no-cache", "--check"]),
-        ("python/packages/bin/mypy", &["."]),
+        ("python/packages/bin/mypy", &[".", "../../../docs/build.py"]),
     ] {
         let mut command = with_node(&clients().join(program))?;
         command.env("PYTHONPATH", clients().join("python/packages"));
         command.args(args).current_dir(sources());
         run(command)?;
     }
-    lint_example()
+    // The example is not type-checked, because only its image has its libraries.
+    ["docs", "compose-examples/alembic/app"]
+        .into_iter()
+        .try_for_each(lint_python)
 }
 
-/// Lints the Alembic example. It is not type-checked, because only its image has its libraries.
-fn lint_example() -> Result<()> {
+fn lint_python(dir: &str) -> Result<()> {
     for args in [&["check"][..], &["format", "--check"]] {
         let mut command = Command::new(clients().join("python/packages/bin/ruff"));
         command.args(args).args(["--no-cache", "--config"]);
         command.arg(sources().join("pyproject.toml"));
-        command.current_dir(root().join("compose-examples/alembic/app"));
+        command.current_dir(root().join(dir));
         run(command)?;
     }
     Ok(())

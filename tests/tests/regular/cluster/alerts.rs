@@ -24,7 +24,7 @@ fn serve(
 ) -> Result<Receiver<Result<String>>> {
     let (messages, received) = mpsc::channel();
     lan.net.listen(&format!("{SWITCH}:{port}"), move |stream| {
-        drop(messages.send(receive(&stream)))
+        drop(messages.send(receive(&stream)));
     })?;
     Ok(received)
 }

@@ -65,6 +65,7 @@ fn an_address_survives_its_node_a_partition_and_the_quorum() -> Result<()> {
     let start = Instant::now();
     while start.elapsed() < OUTAGE {
         page(&lan, FLOATING)?;
+        #[expect(clippy::disallowed_methods, reason = "paces a client, and waits for nothing")]
         std::thread::sleep(Duration::from_millis(300));
     }
     hosts[second].start_daemon()?;

@@ -97,6 +97,21 @@ fn routers(net: &Netns, url: &str, port: u16, flags: &str) -> Result<Vec<Option<
         .collect())
 }
 
+/// Generates the labels of sites until Shoal has accepted enough of them.
+fn translatable_sites(host: &Host, seed: u64) -> Result<Vec<Vec<String>>> {
+    let mut dice = Dice::new(seed);
+    let mut sites = Vec::new();
+    while sites.len() < SITES {
+        let labels = site(&mut dice, sites.len());
+        write_file(host, &labels)?;
+        match shoal(host, "stack config --traefik-labels -c /srv/compose.yaml") {
+            Ok(_) => sites.push(labels),
+            Err(error) => ensure!(error.to_string().contains("Traefik labels: router"), "{error}"),
+        }
+    }
+    Ok(sites)
+}
+
 #[test]
 fn a_translation_lets_no_request_through_that_traefik_stops() -> Result<()> {
     if skips_without("traefik")? {
@@ -106,16 +121,7 @@ fn a_translation_lets_no_request_through_that_traefik_stops() -> Result<()> {
     host.set_daemon_args(&["--docker-read-api"]);
     host.restart_daemon()?;
     let seed: u64 = std::env::var("SHOAL_SEED").map_or(Ok(1), |it| it.parse())?;
-    let mut dice = Dice::new(seed);
-    let mut sites = Vec::new();
-    while sites.len() < SITES {
-        let labels = site(&mut dice, sites.len());
-        write_file(&host, &labels)?;
-        match shoal(&host, "stack config --traefik-labels -c /srv/compose.yaml") {
-            Ok(_) => sites.push(labels),
-            Err(error) => ensure!(error.to_string().contains("Traefik labels: router"), "{error}"),
-        }
-    }
+    let sites = translatable_sites(&host, seed)?;
     write_file(&host, &sites.concat())?;
     shoal(&host, "stack deploy --traefik-labels -c /srv/compose.yaml app")?;
     // The stack remembers the flag.

@@ -5,7 +5,7 @@ use shoal_tests::{Lan, Machine, Netns, get_over, install_cluster, mirror_roles, 
 use std::{
     collections::BTreeSet,
     sync::{
-        Mutex,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -92,13 +92,13 @@ fn convert_both_ways(site: &mut Site<'_>) -> Result<()> {
 fn restore(site: &Site<'_>) -> Result<()> {
     // The machines share no folder, and the leader reads the store too.
     site.place_primary(true)?;
-    let before = site.acknowledged.lock().unwrap().len();
+    let before = locked(site.acknowledged).len();
     let primary = &site.machines[site.roles()?[0]];
     primary.run("shoal backup store create own /srv/own; shoal volume backup shop_data --to own")?;
     site.sql("drop table log")?;
     // The backup may lack the later rows, and no request succeeds without the table.
     site.roles()?;
-    site.acknowledged.lock().unwrap().truncate(before);
+    locked(site.acknowledged).truncate(before);
     primary.run("shoal volume restore shop_data --from own")?;
     site.check("a restore")
 }
@@ -167,10 +167,8 @@ fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
             while !is_over.load(Ordering::Relaxed) {
                 let key = request(&lan.net).unwrap_or_default();
                 // The body may be chunked.
-                acknowledged
-                    .lock()
-                    .unwrap()
-                    .extend(key.lines().find(|it| it.len() == 36).map(str::to_owned));
+                locked(&acknowledged).extend(key.lines().find(|it| it.len() == 36).map(str::to_owned));
+                #[expect(clippy::disallowed_methods, reason = "paces a client, and waits for nothing")]
                 std::thread::sleep(REQUEST_INTERVAL);
             }
         });
@@ -187,6 +185,10 @@ fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
             })
             .join("\n")
     })
+}
+
+fn locked(keys: &Mutex<Vec<String>>) -> MutexGuard<'_, Vec<String>> {
+    keys.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn request(net: &Netns) -> Result<String> {
@@ -209,7 +211,7 @@ impl Site<'_> {
     }
 
     fn wait_for_commits(&self) -> Result<()> {
-        let count = || self.acknowledged.lock().unwrap().len();
+        let count = || locked(self.acknowledged).len();
         let wanted = count() + 3;
         until("new commits", TIMEOUT, || {
             (count() >= wanted).then_some(()).context("none has arrived")
@@ -218,7 +220,7 @@ impl Site<'_> {
 
     fn check_rows(&self) -> Result<()> {
         self.wait_for_commits()?;
-        let acknowledged = self.acknowledged.lock().unwrap().clone();
+        let acknowledged = locked(self.acknowledged).clone();
         let rows = until("the rows", TIMEOUT, || self.sql("select key from log"))?;
         let rows = BTreeSet::from_iter(rows.lines());
         ensure!(
@@ -228,6 +230,7 @@ impl Site<'_> {
         Ok(())
     }
 
+    #[expect(clippy::print_stdout, reason = "progress output for a run of an hour")]
     fn check(&self, event: &str) -> Result<()> {
         self.roles()
             .and_then(|_| self.check_rows())
@@ -235,7 +238,7 @@ impl Site<'_> {
         println!(
             "{:.0?}: {} rows after {event}",
             self.start.elapsed(),
-            self.acknowledged.lock().unwrap().len()
+            locked(self.acknowledged).len()
         );
         Ok(())
     }
