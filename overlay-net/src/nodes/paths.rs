@@ -62,6 +62,13 @@ pub(super) struct Findings {
     pub(super) defect: Option<Defect>,
 }
 
+/// The probes to send on one path: an unpadded one, and one for each of the first `sizes` of `MTU_STEPS`.
+#[derive(Debug)]
+pub(super) struct ProbeRound {
+    pub(super) number: u64,
+    pub(super) sizes: usize,
+}
+
 /// The state of the path to one node.
 #[derive(Debug)]
 pub(super) struct Path {
@@ -147,8 +154,8 @@ impl Paths {
         Some(at.max(self.next_round.unwrap_or(at)))
     }
 
-    /// Starts the next round that is due, and returns its node and number.
-    pub(super) fn begin_due_round(&mut self, now: Instant) -> Option<(IpAddr, u64)> {
+    /// Starts the next round that is due, and returns it with its node.
+    pub(super) fn begin_due_round(&mut self, now: Instant) -> Option<(IpAddr, ProbeRound)> {
         self.next_deadline().filter(|at| *at <= now)?;
         let (_, node) = *self.schedule.first()?;
         if self.get(node)?.check_rounds == 0 {
@@ -222,8 +229,15 @@ impl Path {
         self.largest_acked = [self.largest_acked, step].into_iter().flatten().min();
     }
 
-    /// Starts a probe round and returns its number.
-    fn begin_round(&mut self, now: Instant) -> u64 {
+    /// Returns the latest round-trip time.
+    pub(super) fn rtt(&self) -> Option<Duration> {
+        self.quality.rtt()
+    }
+
+    /// Starts a probe round. The sizes below the link MTU are only needed once a probe has been lost.
+    fn begin_round(&mut self, now: Instant) -> ProbeRound {
+        let is_routine = self.check_rounds == 0 && self.quality.is_lossless();
+        let sizes = if is_routine { 1 } else { MTU_STEPS.len() };
         if self.missed_probes == 0 {
             self.update_mtu();
         } else if self.missed_probes == 1 {
@@ -241,10 +255,13 @@ impl Path {
                     PROBE_INTERVAL
                 };
         } else {
-            self.quality.begin(self.number, MTU_STEPS.len(), now);
+            self.quality.begin(self.number, sizes, now);
             self.probe_at = now + PROBE_TIMEOUT;
         }
-        self.number
+        ProbeRound {
+            number: self.number,
+            sizes,
+        }
     }
 
     /// Returns the delay between an acknowledged round and the next one.
@@ -316,7 +333,7 @@ mod tests {
     fn probed_until(paths: &mut Paths, end: Instant) -> Vec<IpAddr> {
         let mut probed = Vec::new();
         while let Some(now) = paths.next_deadline().filter(|at| *at < end) {
-            let (node, number) = paths.begin_due_round(now).unwrap();
+            let (node, super::ProbeRound { number, .. }) = paths.begin_due_round(now).unwrap();
             paths.update(node, |path| {
                 (0..7)
                     .map(Some)

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::paths::{MTU_STEPS, Path, Paths, Unreachable};
+use super::paths::{Path, Paths, ProbeRound, Unreachable};
 use super::quality::Defect;
 use crate::desired::{OtherNodes, Tables, Tunnel};
 use crate::nft::Family;
@@ -21,6 +21,8 @@ use crate::plan::tunnel::next_hop;
 /// Delay before the first retransmission of a request. A response takes under a millisecond unless the node
 /// is busy, so the delay then doubles.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(100);
+/// On slow paths the first delay is two round trips, up to this. Two retransmissions still fit into `CONFIRM_TIMEOUT`.
+const MAX_RETRANSMIT_DELAY: Duration = Duration::from_millis(300);
 /// Duration of an on-demand check if all nodes respond.
 const MIN_CHECK_TIME: Duration = Duration::from_millis(1_000);
 /// Duration of an on-demand check otherwise: long enough to declare a node unreachable.
@@ -354,11 +356,12 @@ impl NodeProtocol {
             outputs.push(Output::Done { ticket });
             return;
         }
+        let rtt = nodes.iter().filter_map(|node| self.paths.get(*node)?.rtt()).max();
         let outgoing = OutgoingRequest {
             about,
             nodes,
             retransmit_at: now,
-            retransmit_delay: RETRANSMIT_DELAY,
+            retransmit_delay: (rtt.unwrap_or_default() * 2).clamp(RETRANSMIT_DELAY, MAX_RETRANSMIT_DELAY),
             until: now + timeout,
         };
         self.outgoing.insert(ticket, outgoing);
@@ -382,8 +385,8 @@ impl NodeProtocol {
     }
 
     fn run_timers(&mut self, now: Instant, outputs: &mut Vec<Output>) {
-        while let Some((to, number)) = self.paths.begin_due_round(now) {
-            let steps = (0..).zip(MTU_STEPS).map(|(step, _)| Some(step));
+        while let Some((to, ProbeRound { number, sizes })) = self.paths.begin_due_round(now) {
+            let steps = (0..).take(sizes).map(Some);
             outputs.extend(std::iter::once(None).chain(steps).map(|step| Output::Send {
                 to,
                 message: Message::Test { number, step },

@@ -1,6 +1,6 @@
 //! Detects packet loss and high latency on the path to one node, from recent probe rounds.
 //!
-//! A round has one probe of each size. Losing the largest probes indicates a smaller MTU, not packet loss, so
+//! A full round has one probe of each size. Losing the largest probes indicates a smaller MTU, not packet loss, so
 //! only probes no larger than an acknowledged one count. A round without any response is ignored here,
 //! because it indicates an unreachable node.
 
@@ -70,6 +70,17 @@ impl PathQuality {
         round
             .rtt
             .get_or_insert(now.saturating_duration_since(round.sent_at));
+    }
+
+    /// Returns whether enough rounds were answered, and none of them only in part.
+    pub(super) fn is_lossless(&self) -> bool {
+        let mut answered = self.rounds.iter().filter(|round| round.rtt.is_some());
+        answered.clone().count() >= MIN_ROUNDS && answered.all(|round| !round.acked.contains(&false))
+    }
+
+    /// Returns the latest round-trip time.
+    pub(super) fn rtt(&self) -> Option<Duration> {
+        self.rounds.iter().find_map(|round| round.rtt)
     }
 
     /// Evaluates the rounds that are older than `RESPONSE_TIMEOUT`.

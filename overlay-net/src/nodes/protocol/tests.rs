@@ -1,12 +1,12 @@
 //! Tests of probes and confirmations between this node and one other, in simulated time.
 
 use super::{
-    CONFIRM_TIMEOUT, Condition, Defect, Input, MTU_STEPS, Message, NodeProtocol, Output,
-    START_CONFIRM_TIMEOUT, Unreachable,
+    CONFIRM_TIMEOUT, Condition, Defect, Input, Message, NodeProtocol, Output, START_CONFIRM_TIMEOUT,
+    Unreachable,
 };
 use crate::address::Addresses;
 use crate::desired::{Group, Network, Tables, Tunnel};
-use crate::nodes::paths::{IDLE_INTERVAL, PROBE_INTERVAL, PROBE_TIMEOUT};
+use crate::nodes::paths::{IDLE_INTERVAL, MTU_STEPS, PROBE_INTERVAL, PROBE_TIMEOUT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -418,4 +418,51 @@ fn flush_skips_excepted_nodes() {
     );
     protocol.handle(Input::Wake, now + CONFIRM_TIMEOUT);
     assert_eq!(protocol.unresponsive(), [NODE].into());
+}
+
+/// Runs the next round on a path that carries the steps from `largest` on. Returns the number of probes.
+fn answer_round(protocol: &mut NodeProtocol, largest: u8, rtt: Duration) -> usize {
+    let (now, mut count) = (protocol.next_deadline().unwrap(), 0);
+    for output in protocol.handle(Input::Wake, now) {
+        if let Output::Send {
+            message: Message::Test { number, step },
+            ..
+        } = output
+        {
+            count += 1;
+            if step.is_none_or(|step| step >= largest) {
+                protocol.handle(incoming(Message::Heard { number, step }), now + rtt);
+            }
+        }
+    }
+    count
+}
+
+#[test]
+fn lossless_path_gets_two_probes_until_one_is_lost() {
+    let mut protocol = NodeProtocol::default();
+    protocol.handle(tables(&[]), Instant::now());
+    let counts =
+        [0, 0, 0, 0, 0, 0, 3, 3, 3].map(|largest| answer_round(&mut protocol, largest, Duration::ZERO));
+    assert_eq!(counts, [8, 8, 8, 8, 8, 2, 2, 8, 8]);
+    assert_eq!(protocol.mtu_reductions, [(NODE, MTU_STEPS[3])].into());
+}
+
+#[test]
+fn retransmission_waits_for_a_slow_path() {
+    for times in [[1, 100], [80, 160], [450, 300]] {
+        let [rtt, delay] = times.map(Duration::from_millis);
+        let mut protocol = NodeProtocol::default();
+        protocol.handle(tables(&[]), Instant::now());
+        answer_round(&mut protocol, 0, rtt);
+        let now = protocol.paths.get(NODE).unwrap().received_at.unwrap();
+        protocol.handle(
+            Input::Confirm {
+                ticket: 1,
+                about: Condition::Unserved(vec![TASK]),
+            },
+            now,
+        );
+        assert_eq!(protocol.next_deadline(), Some(now + delay));
+    }
 }
