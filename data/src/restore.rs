@@ -250,7 +250,7 @@ impl Restore<'_> {
                 progress::advance(bytes.len() as u64);
             }
         }
-        Ok(())
+        self.writer.start_writeback(&last.path)
     }
 }
 

@@ -120,6 +120,11 @@ impl Writer {
         })
     }
 
+    /// Starts writing a file to disk, which shortens `sync`. Its clean pages leave the cache, instead of those of services.
+    pub(crate) fn start_writeback(&self, path: &Path) -> Result<()> {
+        self.write(path, |file| Ok(fs::fadvise(file, 0, None, fs::Advice::DontNeed)?))
+    }
+
     /// Writes to a part of a file that is still a hole, and keeps the hole where a block is all zeros.
     pub(crate) fn fill(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
         for (offset, block) in (offset..).step_by(BLOCK_BYTES).zip(bytes.chunks(BLOCK_BYTES)) {
