@@ -56,6 +56,9 @@ pub fn route(path: &str) -> Option<Route> {
 /// omit it.
 pub const FIRST_TRY: &str = "shoal-first-try";
 
+/// Metadata key with which the Docker API names its TLS client for the audit log: `ADDRESS USER`.
+pub const DOCKER_CLIENT: &str = "shoal-docker-client";
+
 /// Metadata key that marks the responses to list requests while the cluster is on hold after a restore.
 pub const ON_HOLD: &str = "shoal-on-hold";
 

@@ -32,7 +32,8 @@ pub(crate) fn rpc_error(status: tonic::Status) -> Error {
         };
         return hinted(
             format!("the connection to the daemon broke: {reason}"),
-            "It may just have ended or been restarted, or your rights have changed: try again.",
+            "It may just have ended or been restarted, or your rights have changed: try again. After a rotation of the \
+             root CA, run `shoal context renew` first.",
         );
     }
     let details = error_details(&status);

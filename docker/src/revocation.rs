@@ -5,7 +5,11 @@
 //! as revoked. An open connection survives a restart of `shoald` and the loss of the managers.
 
 use crate::shoald::Shoald;
-use shoal_api::{convert::error_details, identity::Identity, v1};
+use shoal_api::{
+    convert::error_details,
+    identity::{Identity, Principal},
+    v1,
+};
 use std::time::Duration;
 use tokio::{
     io::{DuplexStream, copy_bidirectional, duplex},
@@ -33,6 +37,13 @@ pub(crate) fn cluster_certificate(stream: &TlsStream<TcpStream>) -> Option<Vec<u
     Identity::from_der(certificate)
         .is_ok()
         .then(|| certificate.to_vec())
+}
+
+pub(crate) fn user_name(certificate: &[u8]) -> Option<String> {
+    match Identity::from_der(certificate).ok()?.party {
+        Principal::Admin { name, .. } => Some(name),
+        Principal::Node { .. } => None,
+    }
 }
 
 /// Returns the reason to reject a new connection, if any.

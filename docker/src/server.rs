@@ -127,8 +127,15 @@ async fn serve(client: Client, app: App, read_only: bool) {
     }
 }
 
-async fn serve_tls(stream: TlsStream<TcpStream>, barrier: Barrier, app: App) {
-    let Some(certificate) = revocation::cluster_certificate(&stream) else {
+async fn serve_tls(stream: TlsStream<TcpStream>, barrier: Barrier, mut app: App) {
+    let certificate = revocation::cluster_certificate(&stream);
+    let Ok(address) = stream.get_ref().0.peer_addr() else {
+        return;
+    };
+    let user = certificate.as_deref().and_then(revocation::user_name);
+    app.shoald
+        .set_client(address.ip().to_canonical(), user.as_deref().unwrap_or("-"));
+    let Some(certificate) = certificate else {
         return serve_http(stream, barrier, app, false).await;
     };
     let shoald = app.shoald.clone();

@@ -5,7 +5,7 @@
 use crate::{error::ApiError, time};
 use hyper_util::rt::TokioIo;
 use shoal_api::{
-    access::FIRST_TRY,
+    access::{DOCKER_CLIENT, FIRST_TRY},
     limits::MAX_MESSAGE_BYTES,
     v1::{
         self, bootstrap_client::BootstrapClient, ca_client::CaClient, containers_client::ContainersClient,
@@ -15,15 +15,15 @@ use shoal_api::{
     },
 };
 use shoal_core::model::{IdGen, RequestId, WallTime};
-use std::{io, path::PathBuf, time::Duration};
+use std::{io, net::IpAddr, path::PathBuf, time::Duration};
 use tokio::{
     net::UnixStream,
     time::{Instant, sleep},
 };
 use tonic::{
     Status,
-    metadata::MetadataValue,
-    service::interceptor::InterceptedService,
+    metadata::AsciiMetadataValue,
+    service::interceptor::{InterceptedService, Interceptor},
     transport::{Channel, Endpoint},
 };
 
@@ -31,8 +31,7 @@ use tonic::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-type InterceptorFn = fn(tonic::Request<()>) -> Result<tonic::Request<()>, Status>;
-type InterceptedChannel = InterceptedService<Channel, InterceptorFn>;
+type InterceptedChannel = InterceptedService<Channel, CallMetadata>;
 
 /// Handle to `shoald`. Clones are cheap and share one connection, which is opened lazily and reopened when
 /// lost.
@@ -40,6 +39,7 @@ type InterceptedChannel = InterceptedService<Channel, InterceptorFn>;
 pub(crate) struct Shoald {
     socket: PathBuf,
     channel: Channel,
+    metadata: CallMetadata,
 }
 
 /// Where a task's logs and streams are requested.
@@ -54,7 +54,7 @@ pub(crate) enum Route {
 macro_rules! clients {
     ($($name:ident: $client:ident),+ $(,)?) => {
         $(pub(crate) fn $name(&self) -> $client<InterceptedChannel> {
-            $client::new(InterceptedChannel::new(self.channel.clone(), first_try)).max_decoding_message_size(MAX_MESSAGE_BYTES)
+            $client::new(InterceptedChannel::new(self.channel.clone(), self.metadata.clone())).max_decoding_message_size(MAX_MESSAGE_BYTES)
         })+
     };
 }
@@ -71,13 +71,22 @@ impl Shoald {
         Self {
             socket,
             channel: endpoint.connect_with_connector_lazy(connector),
+            metadata: CallMetadata::default(),
         }
     }
 
     /// Returns a handle with its own connection. Streams on one connection share HTTP/2's flow-control
     /// window, so a few unread streams would stall all others.
     pub(crate) fn with_new_connection(&self) -> Self {
-        Self::new(self.socket.clone())
+        Self {
+            metadata: self.metadata.clone(),
+            ..Self::new(self.socket.clone())
+        }
+    }
+
+    /// Makes the audit log attribute later calls to a TLS client.
+    pub(crate) fn set_client(&mut self, address: IpAddr, user: &str) {
+        self.metadata.client = format!("{address} {}", user.escape_default()).parse().ok();
     }
 
     clients!(
@@ -122,11 +131,22 @@ async fn connect(socket: &std::path::Path) -> io::Result<UnixStream> {
     }
 }
 
-/// Marks a request as the first attempt. This client never retries.
-fn first_try(mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
-    let metadata = request.metadata_mut();
-    metadata.insert(FIRST_TRY, MetadataValue::from_static("true"));
-    Ok(request)
+/// Adds the metadata of every call.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CallMetadata {
+    client: Option<AsciiMetadataValue>,
+}
+
+impl Interceptor for CallMetadata {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+        let metadata = request.metadata_mut();
+        // This client never retries.
+        metadata.insert(FIRST_TRY, AsciiMetadataValue::from_static("true"));
+        if let Some(client) = &self.client {
+            metadata.insert(DOCKER_CLIENT, client.clone());
+        }
+        Ok(request)
+    }
 }
 
 /// Returns a new idempotency key for a write.

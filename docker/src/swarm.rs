@@ -223,9 +223,13 @@ async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let before = current.spec.unwrap_or_default();
     let fields = request.fields().await?;
     let rotations: u64 = fields.clone().object("CAConfig")?.take("ForceRotate")?;
+    let rotates_root = settings::starts_rotation(
+        rotations,
+        &current.status.and_then(|it| it.trust).unwrap_or_default(),
+    )?;
     let spec = apply_settings(fields, before.clone())?;
     update_spec(&app, version, (spec, before)).await?;
-    if rotations > settings::rotations(&current.status.and_then(|it| it.trust).unwrap_or_default()) {
+    if rotates_root {
         let rpc = v1::RotateRootRequest {
             request_id: request_id(),
             skip_down: false,

@@ -16,11 +16,12 @@ use crate::{
     services::read_error_status,
     transport::ManagerAddresses,
 };
+pub(crate) use approval::ImageNames;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body::Body as HttpBody;
 pub(crate) use leader::LeaderRouter;
-pub(crate) use node::{NodeRouter, connect_to_node};
+pub(crate) use node::{NODE_HEADER, NodeRouter, connect_to_node};
 pub(crate) use relay::RelayReceiver;
 use shoal_api::access::{ON_HOLD, Route, route};
 use std::{

@@ -238,11 +238,13 @@ impl Bootstrap for BootstrapService {
         &self,
         request: Request<v1::RejoinRequest>,
     ) -> Result<Response<v1::RejoinResponse>, Status> {
-        let (roles, managers) = (Arc::clone(&self.roles), request.into_inner().managers);
+        let (roles, v1::RejoinRequest { managers, token }) = (Arc::clone(&self.roles), request.into_inner());
+        let token = (!token.is_empty()).then(|| token.parse()).transpose();
+        let token = token.map_err(|error| Malformed::new("token", error))?;
         if managers.is_empty() {
             return Err(invalid("managers", &"expected a manager's address, found none"));
         }
-        let membership = run_to_end(async move { roles.rejoin(managers).await }).await?;
+        let membership = run_to_end(async move { roles.rejoin(managers, token).await }).await?;
         Ok(Response::new(v1::RejoinResponse {
             cluster_id: membership.cluster.to_string(),
             node_id: membership.node.to_string(),
@@ -460,7 +462,8 @@ fn restore_hint(error: &RolesError) -> Option<(ErrorCode, &'static str)> {
         ),
         RolesError::OtherCluster { .. } => (
             ErrorCode::Conflict,
-            "check the address; no node can rejoin a cluster that was restored with --as-new-cluster",
+            "check the address. After a rotation of the root CA, add --token with a join token from that manager. \
+             No node can rejoin a cluster that was restored with --as-new-cluster",
         ),
         RolesError::NotRestored => (
             ErrorCode::Conflict,

@@ -42,7 +42,9 @@ pub(crate) struct JoinSpec {
 /// A failure to join. Nothing has been changed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error("the manager at {address} belongs to a different cluster than the join token")]
+    #[error(
+        "the manager at {address} belongs to a different cluster than the join token, or has a new root CA"
+    )]
     OtherCluster { address: String },
     #[error("this machine's clock says {own}, but the clock of the manager at {address} says {theirs}")]
     Clocks {

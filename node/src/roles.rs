@@ -186,7 +186,7 @@ pub enum RolesError {
     RestoreImage { image: String, reason: String },
     #[error("this node has a single-node cluster for its standalone containers")]
     Implicit,
-    #[error("the manager at {address} belongs to a different cluster than this node")]
+    #[error("the manager at {address} belongs to a different cluster than this node, or has another root CA")]
     OtherCluster { address: String },
     #[error(
         "this node is a manager, and the cluster at that address was not restored after this node's state"

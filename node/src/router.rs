@@ -3,14 +3,15 @@
 //! The socket is also served on workers and before the node joins a cluster. A worker forwards calls about its
 //! own containers to a manager. Other calls that need a manager are rejected with a hint.
 
+use crate::audit::AuditSender;
 use crate::manager_link::ManagerLink;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use shoal_api::convert::{Details, status};
-use shoal_api::v1::{AuditRecord, ErrorCode};
+use shoal_api::v1::ErrorCode;
 use std::convert::Infallible;
 use std::task::{Context, Poll};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower::{Service, ServiceExt};
@@ -59,7 +60,7 @@ pub(crate) struct SocketRouter {
     node_routes: Routes,
     route: watch::Receiver<ManagerRoute>,
     link: watch::Receiver<Option<ManagerLink>>,
-    audit: mpsc::Sender<AuditRecord>,
+    audit: AuditSender,
 }
 
 impl SocketRouter {
@@ -71,7 +72,7 @@ impl SocketRouter {
         Self {
             node_routes,
             route,
-            audit: crate::audit::start(link.clone()),
+            audit: AuditSender::start(link.clone()),
             link,
         }
     }
@@ -108,11 +109,15 @@ where
         if node_services.iter().any(|service| path.starts_with(service))
             && !request.headers().contains_key(NODE_HEADER)
         {
-            let response = shoal_manager::audit_socket_call(
-                self.node_routes.clone(),
-                request.map(Body::new),
-                self.audit.clone(),
-            );
+            let (audit, leaves) = (self.audit.clone(), path.ends_with("/Leave"));
+            let recorded = async move {
+                // A node that has left can report nothing.
+                if leaves {
+                    audit.flush().await;
+                }
+            };
+            let (routes, queue) = (self.node_routes.clone(), self.audit.records.clone());
+            let response = shoal_manager::audit_socket_call(routes, request.map(Body::new), queue, recorded);
             return Box::pin(async move { Ok(response.await) });
         }
         if matches!(route, ManagerRoute::Worker)

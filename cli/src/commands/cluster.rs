@@ -5,7 +5,7 @@
 
 mod backup;
 mod backup_policy;
-mod ca;
+pub(super) mod ca;
 mod client_cert;
 mod finalize;
 mod info;

@@ -63,6 +63,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand) -> Result<()> {
                 .map_err(rpc_error)?
                 .into_inner();
             print(&format!("{}\n", issued.token))?;
+            super::cluster::ca::warn_of_rotation(&connection).await;
             note(&format!(
                 "This token is shown only once and expires at {}. To use it, set SHOAL_TOKEN and SHOAL_HOST.\n\
                  `shoal token rm {}` revokes it.",

@@ -63,6 +63,24 @@ pub(super) fn rotations(trust: &v1::Trust) -> u64 {
     trust.root_step.div_ceil(shoal_core::trust::STEPS_PER_ROTATION)
 }
 
+/// Returns whether this `ForceRotate` starts a rotation. The value is not stored, so only the next one can.
+pub(super) fn starts_rotation(requested: u64, trust: &v1::Trust) -> Result<bool, ApiError> {
+    let (current, next) = (rotations(trust), rotations(trust) + 1);
+    if [0, current].contains(&requested) {
+        Ok(false)
+    } else if requested != next {
+        Err(ApiError::bad_request(format!(
+            "ForceRotate: expected {current}, or {next} to rotate the root CA, found {requested}"
+        )))
+    } else if trust.rotation.is_some() {
+        Err(ApiError::bad_request(
+            "a rotation of the root CA is still running: see `shoal cluster ca --wait`",
+        ))
+    } else {
+        Ok(true)
+    }
+}
+
 fn ca_config(spec: &v1::ClusterSpec, rotations: u64) -> Value {
     let mut config = json!({"NodeCertExpiry": spec.certificate_life_ns});
     let cas = spec.external_cas.iter().flat_map(|cas| &cas.list);
@@ -194,5 +212,17 @@ mod tests {
             changed(&shown).unwrap_err().message,
             "changing Raft.ElectionTick is not supported by Shoal"
         );
+    }
+
+    #[test]
+    fn only_the_next_counter_starts_a_rotation() {
+        let mut trust = v1::Trust {
+            root_step: 2 * shoal_core::trust::STEPS_PER_ROTATION,
+            ..v1::Trust::default()
+        };
+        let results = [0, 1, 2, 3, 7].map(|it| starts_rotation(it, &trust).ok());
+        assert_eq!(results, [Some(false), None, Some(false), Some(true), None]);
+        trust.rotation = Some(Default::default());
+        assert!(starts_rotation(3, &trust).is_err());
     }
 }

@@ -127,7 +127,10 @@ where
         verdict =
             verdict.and_then(|()| node_calls::check(&caller.scope, &guard.handle.view(), &path, &message));
     }
-    let mut call = audit.map(|log| log.call(&path, &caller.peer, address, &message));
+    let mut call = audit.map(|log| {
+        log.call(&path, &caller.peer, address, &message)
+            .with_metadata(&guard.handle.view(), request.headers())
+    });
     let span = tracing::info_span!("call", %path, %request_id);
     let mut response = match verdict {
         Ok(()) => {

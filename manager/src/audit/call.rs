@@ -4,11 +4,12 @@ use super::{AuditLog, DENIED, FAILED, OK, UNKNOWN, describe};
 use crate::{
     access::{Peer, peek_message},
     driver::wall_now,
+    routing::{ImageNames, NODE_HEADER},
 };
 use http::{HeaderMap, Response};
 use http_body_util::BodyExt as _;
 use shoal_api::{
-    access::{Access, allowed},
+    access::{Access, DOCKER_CLIENT, allowed},
     audit::recorded_fields,
     convert::error_details,
     v1::{AuditRecord, ErrorCode},
@@ -102,6 +103,24 @@ impl AuditedCall {
         }
     }
 
+    /// Adds the node that the call is for, and the remote client of a Docker API.
+    pub(crate) fn with_metadata(mut self, view: &StoreView, headers: &HeaderMap) -> Self {
+        let (record, text) = (&mut self.record, |key: &str| headers.get(key)?.to_str().ok());
+        if let Some(node) = text(NODE_HEADER.as_str()) {
+            let name = describe::name_of_id(view, node);
+            let details = format!("{} on {}", record.details, name.as_deref().unwrap_or(node));
+            record.details = describe::sanitize(details.trim_start());
+        }
+        // Only root may name another caller, because it could also edit the log.
+        if let Some((address, user)) = text(DOCKER_CLIENT).and_then(|it| it.split_once(' '))
+            && record.user == "socket:0"
+        {
+            record.user = describe::sanitize(&format!("docker:{user}"));
+            record.address = describe::sanitize(address);
+        }
+        self
+    }
+
     /// Records that the call was admitted, in case it never returns.
     pub(crate) fn begin(&mut self) {
         self.has_begun = self.is_recorded && !self.is_public;
@@ -131,14 +150,25 @@ impl AuditedCall {
                 ..self.record.clone()
             });
         }
+        let mut loaded = ImageNames::of_response(&self.record.call);
         response.map(|body| {
             Body::new(body.map_frame(move |frame| {
-                if let Some(trailers) = frame.trailers_ref() {
+                if let Some(data) = frame.data_ref() {
+                    loaded.read_response(data);
+                } else if let Some(trailers) = frame.trailers_ref() {
+                    self.record_images(&loaded.names);
                     self.record_error(trailers);
                 }
                 frame
             }))
         })
+    }
+
+    fn record_images(&mut self, names: &[String]) {
+        if !names.is_empty() {
+            self.record.object = describe::sanitize(&names.join(" "));
+            self.log.append(self.record.clone());
+        }
     }
 
     /// Records the error in `headers`, and returns whether there is one.

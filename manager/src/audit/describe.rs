@@ -17,6 +17,7 @@ use shoal_core::{
     resolve,
     store::StoreView,
 };
+use std::time::Duration;
 
 /// The calls whose response `add_response` reads.
 pub(super) const DESCRIBED_RESPONSES: [&str; 4] = [
@@ -34,7 +35,7 @@ const MAX_DEPLOY_RECORDS: usize = 32;
 
 /// Returns whether the call's record needs its first message.
 pub(crate) fn reads_request(path: &str) -> bool {
-    ["/UpdateCluster", "/GetCluster", "/CreateJoinToken"]
+    ["/UpdateCluster", "/GetCluster", "JoinToken", "/RotateRoot"]
         .iter()
         .any(|it| path.ends_with(it))
         || recorded_fields(path).is_some_and(|fields| !fields.is_empty())
@@ -105,8 +106,18 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
         ),
         "Control/GetCluster" => Some("read the join tokens".to_owned()),
         "Ca/CreateJoinToken" => {
-            Some(format!("{:?}", decode::<v1::CreateJoinTokenRequest>(message)?.role()).to_lowercase())
+            let request = decode::<v1::CreateJoinTokenRequest>(message)?;
+            let uses = if request.single_use { ", once" } else { "" };
+            let seconds = Duration::from_nanos(request.lifetime_ns).as_secs();
+            Some(format!("{:?}, for {seconds} s{uses}", request.role()).to_lowercase())
         }
+        "Control/RotateJoinToken" => {
+            Some(format!("{:?}", decode::<v1::RotateJoinTokenRequest>(message)?.role()).to_lowercase())
+        }
+        "Ca/RotateRoot" => word(
+            decode::<v1::RotateRootRequest>(message)?.skip_down,
+            "without the nodes that are down",
+        ),
         "Ca/IssueAdmin" => certificate(view, &decode(message)?),
         "Users/RevokeCertificate" => {
             revoked(view, &decode::<v1::RevokeCertificateRequest>(message)?.reference)

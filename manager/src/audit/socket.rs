@@ -17,11 +17,12 @@ use tokio::sync::mpsc;
 use tonic::{body::Body, service::Routes};
 use tower::ServiceExt as _;
 
-/// Serves a call, and queues its records if its RPC is audited.
+/// Serves a call, and queues its records if its RPC is audited. The call waits for `recorded` after its first record.
 pub async fn audit_socket_call(
     routes: Routes,
     mut request: Request<Body>,
     queue: mpsc::Sender<AuditRecord>,
+    recorded: impl Future<Output = ()>,
 ) -> Response<Body> {
     let (path, mut call) = (request.uri().path().to_owned(), None);
     // The Docker API reports events beside the calls that cause them.
@@ -31,14 +32,18 @@ pub async fn audit_socket_call(
         } else {
             Bytes::new()
         };
-        call.insert(AuditedCall::new(
-            Destination::Queue(queue),
-            &StoreView::default(),
-            &path,
-            &peer(&request),
-            &message,
-        ))
+        call.insert(
+            AuditedCall::new(
+                Destination::Queue(queue),
+                &StoreView::default(),
+                &path,
+                &peer(&request),
+                &message,
+            )
+            .with_metadata(&StoreView::default(), request.headers()),
+        )
         .begin();
+        recorded.await;
     }
     let Ok(response) = routes.oneshot(request).await;
     match call {
@@ -56,7 +61,12 @@ impl AuditLog {
             .strip_prefix("socket:")
             .filter(|it| it.parse::<u32>().is_ok())
             .unwrap_or_default();
+        let user = match record.user.strip_prefix("docker:") {
+            Some(name) => describe::sanitize(&format!("docker:{:.64}", name.replace('@', " at "))),
+            None => format!("socket:{uid:.10}"),
+        };
         self.append(AuditRecord {
+            address: describe::sanitize(&format!("{:.45}", record.address)),
             id: describe::sanitize(&format!("{node}-{:.16}", record.id)),
             // A time in the future would keep the record among the newest.
             wall: if WallTime(record.wall).since(now) > CLOCK_TOLERANCE {
@@ -64,7 +74,7 @@ impl AuditLog {
             } else {
                 record.wall
             },
-            user: format!("socket:{uid:.10}@{}", describe::node_name(&view, node)),
+            user: format!("{user}@{}", describe::node_name(&view, node)),
             call: describe::sanitize(&format!("{:.64}", record.call)),
             object: describe::sanitize(
                 &describe::name_of_id(&view, &record.object).unwrap_or_else(|| record.object.clone()),

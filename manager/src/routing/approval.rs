@@ -26,8 +26,8 @@ pub(super) fn names_images(path: &str) -> bool {
 }
 
 /// The names that a call gives to images.
-struct ImageNames {
-    names: Vec<String>,
+pub(crate) struct ImageNames {
+    pub(crate) names: Vec<String>,
     /// The unread part of a load's response. Only the node reads the names in an archive, and the user sees them too.
     unread: Option<bytes::BytesMut>,
 }
@@ -47,11 +47,19 @@ impl ImageNames {
         names.retain(|it| !it.is_empty());
         Self {
             names,
+            ..Self::of_response(path)
+        }
+    }
+
+    /// Collects only the names that the response has.
+    pub(crate) fn of_response(path: &str) -> Self {
+        Self {
+            names: Vec::new(),
             unread: path.ends_with("/ImageLoad").then(Default::default),
         }
     }
 
-    fn read_response(&mut self, data: &[u8]) {
+    pub(crate) fn read_response(&mut self, data: &[u8]) {
         let Some(unread) = self.unread.as_mut().filter(|it| it.len() <= MAX_MESSAGE_BYTES) else {
             return;
         };

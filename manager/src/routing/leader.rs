@@ -284,8 +284,8 @@ fn no_leader() -> Status {
         LEADER_TIMEOUT.as_secs()
     );
     status(Details::new(ErrorCode::Unavailable, message).with_hint(
-        "run `shoal cluster info` on each manager to see its problems; if the others are \
-                 permanently lost, `shoal cluster recover` continues with this one",
+        "run `shoal cluster info` on each manager to see its problems; one that has missed a rotation of the \
+         root CA must join again; if the others are permanently lost, `shoal cluster recover` continues with this one",
     ))
 }
 

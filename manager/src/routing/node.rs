@@ -40,7 +40,7 @@ use tonic::{
 use tower::{Service, ServiceExt as _};
 
 /// The metadata key that selects the node: an id, a host name or an id prefix.
-const NODE_HEADER: HeaderName = HeaderName::from_static("shoal-node");
+pub(crate) const NODE_HEADER: HeaderName = HeaderName::from_static("shoal-node");
 
 /// How long an unused connection to a node is cached.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);

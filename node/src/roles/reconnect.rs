@@ -4,9 +4,8 @@
 //! one of the addresses.
 
 use super::{NodeStatus, Roles, RolesError};
-use crate::files::read_file;
 use crate::identity::{Identity, IdentityError, Membership};
-use crate::joining::diagnose;
+use crate::joining::{JoinError, diagnose};
 use crate::renewal::{RenewalError, Renewed, renew_with_key};
 use shoal_api::call::Managers;
 use shoal_api::identity::JoinToken;
@@ -79,35 +78,14 @@ impl Roles {
             };
             (running.member.borrow().clone(), running.reconnect.clone())
         };
-        let root = read_file(&self.config.state("node").join("ca.pem")).map_err(IdentityError::from)?;
-        let root_token = JoinToken::new(&root.unwrap_or_default(), "")?;
-        let cluster = member.membership.cluster;
         if member.removed.is_some() {
-            return Err(RolesError::Member { cluster });
+            return Err(RolesError::Member {
+                cluster: member.membership.cluster,
+            });
         }
-        let other_root = token.filter(|token| token.root_digest() != root_token.root_digest());
-        // Connect without a client certificate, which may have expired while no manager was reachable.
-        let managers = Managers::joining(
-            request.managers.clone(),
-            other_root.as_ref().unwrap_or(&root_token),
-        )?;
-        let connection = managers.connect().await.map_err(diagnose)?;
-        if other_root.is_some() {
-            let identity =
-                Identity::load(&self.config.state("node"), member.unlock_key)?.ok_or(RolesError::NoMember)?;
-            request.renewed = match renew_with_key(&identity, connection.channel).await {
-                Err(RenewalError::Refused(it)) if it.code() == tonic::Code::PermissionDenied => None,
-                result => Some(result?),
-            };
-            // A rehearsal has this node too, but is another cluster.
-            if !request
-                .renewed
-                .as_ref()
-                .is_some_and(|it| it.credentials.identity().is_ok_and(|it| it.cluster == cluster))
-            {
-                return Err(RolesError::Member { cluster });
-            }
-        }
+        let identity =
+            Identity::load(&self.config.state("node"), member.unlock_key)?.ok_or(RolesError::NoMember)?;
+        request.renewed = check_root(&identity, &request.managers, token).await?;
         request.send(&calls).await?;
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
@@ -118,4 +96,31 @@ impl Roles {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Checks that a manager has this node's root CA, or else the token's. In that case it returns a certificate from that root.
+pub(super) async fn check_root(
+    identity: &Identity,
+    addresses: &[String],
+    token: Option<JoinToken>,
+) -> Result<Option<Renewed>, RolesError> {
+    let own_root = JoinToken::new(&identity.credentials.root_pem, "")?;
+    let other_root = token.filter(|token| token.root_digest() != own_root.root_digest());
+    // Connect without a client certificate, which may have expired while no manager was reachable.
+    let managers = Managers::joining(addresses.to_vec(), other_root.as_ref().unwrap_or(&own_root))?;
+    let connection = managers.connect().await.map_err(|error| match diagnose(error) {
+        JoinError::OtherCluster { address } if other_root.is_none() => RolesError::OtherCluster { address },
+        error => error.into(),
+    })?;
+    if other_root.is_none() {
+        return Ok(None);
+    }
+    let renewed = match renew_with_key(identity, connection.channel).await {
+        Err(RenewalError::Refused(it)) if it.code() == tonic::Code::PermissionDenied => None,
+        result => Some(result?),
+    };
+    // A rehearsal has this node too, but is another cluster.
+    let cluster = identity.membership.cluster.clone();
+    let renewed = renewed.filter(|it| it.credentials.identity().is_ok_and(|it| it.cluster == cluster));
+    renewed.map(Some).ok_or(RolesError::Member { cluster })
 }

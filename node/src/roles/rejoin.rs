@@ -3,9 +3,8 @@
 //! The node keeps its ID and its containers, and takes the role that it has in that cluster. Nothing is changed unless
 //! a manager there accepts the node. After a crash the command can be repeated.
 
-use super::{JOIN_TIMEOUT, Roles, RolesError};
+use super::{JOIN_TIMEOUT, Roles, RolesError, reconnect::check_root};
 use crate::identity::{Identity, IdentityError, Membership};
-use crate::joining::{JoinError, diagnose};
 use crate::renewal::{RenewalError, Renewed, renew};
 use shoal_api::call::Managers;
 use shoal_api::identity::{JoinToken, LiveCredentials};
@@ -13,7 +12,11 @@ use tokio::time::timeout;
 
 impl Roles {
     /// Replaces the managers that this node knows, and waits until it is ready.
-    pub(crate) async fn rejoin(&self, managers: Vec<String>) -> Result<Membership, RolesError> {
+    pub(crate) async fn rejoin(
+        &self,
+        managers: Vec<String>,
+        token: Option<JoinToken>,
+    ) -> Result<Membership, RolesError> {
         if self.is_locked() {
             return Err(IdentityError::Locked.into());
         }
@@ -25,7 +28,7 @@ impl Roles {
             let unlock_key = state.borrow().unlock_key.clone();
             Identity::load(&self.config.state("node"), unlock_key)?.ok_or(RolesError::NoMember)
         };
-        let renewed = request_certificate(&load()?, &managers).await?;
+        let renewed = request_certificate(&load()?, &managers, token).await?;
         // A manager gives up its state only for that of a later restore or recovery.
         if member
             .manager()
@@ -68,14 +71,14 @@ impl Roles {
 }
 
 /// Requests a certificate from the given managers, which shows that they have this node, and in which role.
-async fn request_certificate(identity: &Identity, addresses: &[String]) -> Result<Renewed, RolesError> {
-    // Connect without a client certificate first, which gives precise errors.
-    let root = JoinToken::new(&identity.credentials.root_pem, "")?;
-    let connected = Managers::joining(addresses.to_vec(), &root)?.connect().await;
-    connected.map_err(|error| match diagnose(error) {
-        JoinError::OtherCluster { address } => RolesError::OtherCluster { address },
-        error => error.into(),
-    })?;
+async fn request_certificate(
+    identity: &Identity,
+    addresses: &[String],
+    token: Option<JoinToken>,
+) -> Result<Renewed, RolesError> {
+    if let Some(renewed) = check_root(identity, addresses, token).await? {
+        return Ok(renewed);
+    }
     let live = LiveCredentials::new(&identity.credentials)?;
     let managers = Managers::new(addresses.to_vec(), &live, &identity.membership.cluster)?;
     renew(identity, &managers, None)

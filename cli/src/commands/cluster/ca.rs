@@ -3,7 +3,7 @@
 use super::Client;
 use crate::{
     commands::{context::renew::renew, request_id},
-    connect::Host,
+    connect::{Connection, Host},
     context::Context,
     failure::{hinted, usage},
     output::{note_line, one_line, print},
@@ -31,6 +31,9 @@ pub(crate) struct CaArgs {
     /// Do not wait for the rotation to end
     #[arg(short, long, requires = "rotate")]
     detach: bool,
+    /// Wait for a running rotation, and start none
+    #[arg(long, conflicts_with = "rotate")]
+    wait: bool,
     /// Print the root's SHA-256 instead of its certificate
     #[arg(long)]
     fingerprint: bool,
@@ -40,7 +43,13 @@ pub(crate) async fn run(client: &Client, args: CaArgs) -> Result<()> {
     let root = if args.rotate {
         rotate(client, &args).await?
     } else {
-        status(client).await?.root_certificate
+        let status = status(client).await?;
+        match describe(&status) {
+            Some(_) if args.wait => wait(client, context_to_renew(client)?, &status.root_certificate).await?,
+            Some(line) => note_line(&format!("A rotation to this root is running. {line}")),
+            None => {}
+        }
+        status.root_certificate
     };
     print(&if args.fingerprint {
         fingerprint(&root)? + "\n"
@@ -65,6 +74,7 @@ async fn rotate(client: &Client, args: &CaArgs) -> Result<String> {
     } else {
         context_to_renew(client)?
     };
+    let was_running = status(client).await?.phase() != RotationPhase::Unspecified;
     let request = v1::RotateRootRequest {
         request_id: request_id(),
         skip_down: args.skip_down,
@@ -76,20 +86,41 @@ async fn rotate(client: &Client, args: &CaArgs) -> Result<String> {
         fingerprint(&root)?
     ));
     if !args.detach {
-        let left = follow(client, context.as_deref(), root_digest(&root)?)
-            .await?
-            .down_nodes;
+        wait(client, context, &root).await?;
+    }
+    if was_running {
         note_line(
-            "The old root is no longer trusted. Make a new cluster backup, since the earlier ones would bring it back.",
+            "Warning: this has continued an earlier rotation. If a manager's files or a backup have leaked since its start, rotate once more.",
         );
-        if !left.is_empty() {
-            note_line(&one_line(&format!(
-                "Run the command that `shoal cluster join-token worker` prints on the nodes that were down: {}",
-                left.join(", ")
-            )));
-        }
     }
     Ok(root)
+}
+
+async fn wait(client: &Client, context: Option<String>, root: &str) -> Result<()> {
+    let left = follow(client, context.as_deref(), root_digest(root)?)
+        .await?
+        .down_nodes;
+    note_line(
+        "The old root is no longer trusted. Make a new cluster backup, since the earlier ones would bring it back.",
+    );
+    if !left.is_empty() {
+        note_line(&one_line(&format!(
+            "Run the command that `shoal cluster join-token worker` prints on the nodes that were down: {}",
+            left.join(", ")
+        )));
+    }
+    Ok(())
+}
+
+/// Warns if the old root still issues credentials, which the running rotation will end.
+pub(crate) async fn warn_of_rotation(connection: &Connection) {
+    // Older managers cannot rotate, and only administrators may ask.
+    let response = connection.ca().get_root_status(v1::GetRootStatusRequest {}).await;
+    if response.is_ok_and(|it| it.get_ref().phase() == RotationPhase::Trusting) {
+        note_line(
+            "Warning: this credential ends with the running rotation of the root CA. Create it again after `shoal cluster ca --wait`.",
+        );
+    }
 }
 
 /// Fails if the rotation would lock this command out.
@@ -134,7 +165,7 @@ async fn follow(client: &Client, context: Option<&str>, root: [u8; 32]) -> Resul
         } else if progressed.elapsed() > STALL_TIMEOUT {
             return Err(hinted(
                 "the rotation has not ended",
-                "It continues once those nodes respond; see `shoal status`.",
+                "It continues once those nodes respond; see `shoal status` and `shoal cluster ca --wait`.",
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -153,7 +184,7 @@ fn describe(status: &v1::RootStatus) -> Option<String> {
         &match (status.pending_nodes.as_slice(), status.down_nodes.as_slice()) {
             ([], []) => work.to_owned(),
             ([], down) => format!(
-                "{work}; these nodes are down, and only --skip-down leaves them out: {}",
+                "{work}; nodes that are down delay it unless --skip-down is given: {}",
                 down.join(", ")
             ),
             ([node], _) => format!("{work} on {node}"),

@@ -59,6 +59,7 @@ pub(crate) async fn run(client: &Client, args: ClientCertArgs) -> Result<()> {
         .await
         .map_err(rpc_error)?
         .into_inner();
+    super::ca::warn_of_rotation(&connection).await;
     let credentials = key.into_credentials(issued.certificate, issued.root_certificate);
     let until = credentials.validity()?.not_after;
     let revocation = revocation_hint(&credentials.identity()?);

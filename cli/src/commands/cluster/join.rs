@@ -88,7 +88,7 @@ pub(crate) async fn run(client: &Client, args: JoinArgs) -> Result<()> {
             note(&format!("Not ready yet: {problem}"));
         }
         return print(&format!(
-            "This node ({}) already belongs to cluster {} as a {role}. It now also uses the given addresses.\n",
+            "This node ({}) already belongs to cluster {} as a {role}. It now also uses the given addresses, and has their root CA.\n",
             joined.node_id, joined.cluster_id
         ));
     }

@@ -77,6 +77,7 @@ pub(crate) async fn run(client: &Client, args: JoinTokenArgs) -> Result<()> {
             .map_err(rpc_error)?,
         None => fetch_token(&connection, args.role).await?,
     };
+    super::ca::warn_of_rotation(&connection).await;
     if args.quiet {
         return print(&format!("{token}\n"));
     }

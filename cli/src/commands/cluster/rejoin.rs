@@ -7,6 +7,9 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RejoinArgs {
+    /// A join token of the restored cluster; needed if the root CA was rotated after the backup
+    #[arg(long)]
+    token: Option<String>,
     /// Addresses of the restored cluster's managers; one reachable manager is enough
     #[arg(required = true, value_name = "HOST[:PORT]", value_parser = parse_manager_address)]
     managers: Vec<String>,
@@ -15,6 +18,7 @@ pub(crate) struct RejoinArgs {
 pub(crate) async fn run(client: &Client, args: RejoinArgs) -> Result<()> {
     let request = v1::RejoinRequest {
         managers: args.managers,
+        token: args.token.unwrap_or_default(),
     };
     let response = client.connect().await?.bootstrap().rejoin(request).await;
     let rejoined = response.map_err(rpc_error)?.into_inner();

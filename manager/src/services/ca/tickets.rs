@@ -19,7 +19,9 @@ impl CaService {
         request: v1::CreateJoinTokenRequest,
     ) -> Result<v1::CreateJoinTokenResponse, Status> {
         if request.lifetime_ns == 0 {
-            return Err(Malformed::new("lifetime_ns", "expected more than zero").into());
+            return Err(
+                Malformed::new("lifetime_ns", "expected a token that expires after more than 0 s").into(),
+            );
         }
         let secret = new_secret(&mut IdGen::new(rand::random()));
         let ticket = JoinTicket {

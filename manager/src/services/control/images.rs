@@ -224,11 +224,11 @@ impl ImagePinner {
         };
         let elsewhere = match self.local.is_local(reference).await {
             true => None,
-            false => self.others.resolve_on_nodes(reference).await.map_err(|it| {
-let node = it.node;
-failed(format!("worker {node} has an image {reference:?} that was not loaded or built through a manager"),
-format!("approve it with `shoal image tag --node {node} {reference} {reference}`, or remove it there"))
-})?,
+            false => self
+                .others
+                .resolve_on_nodes(reference)
+                .await
+                .map_err(|it| unapproved(reference, &it.node, field))?,
         };
         // An image loaded by a user takes precedence over the registry's image of the same name.
         if let Some(loaded) = elsewhere.as_ref().filter(|found| !found.pulled) {
@@ -267,6 +267,20 @@ format!("approve it with `shoal image tag --node {node} {reference} {reference}`
             )),
         }
     }
+}
+
+/// The code is not `Image`, after which clients continue without a digest. The worker would then run its own image.
+fn unapproved(reference: &str, node: &str, field: &str) -> Status {
+    let message =
+        format!("worker {node} has an image {reference:?} that was not loaded or built through a manager");
+    let hint = format!(
+        "approve it with `shoal image tag --node {node} {reference} {reference}`, or remove it there"
+    );
+    status(
+        Details::new(ErrorCode::Conflict, message)
+            .with_field(field)
+            .with_hint(hint),
+    )
 }
 
 /// Rejects a spec that exceeds a limit, before any registry is queried.

@@ -95,9 +95,16 @@ fn a_rotation_outlasts_its_leader_and_absent_nodes_return() -> Result<()> {
     hosts.sort_by_key(|it| it.name() != name);
     hosts[3].kill_daemon()?;
     let new = shoal(&hosts[0], "cluster ca --rotate --detach")?;
+    let output = hosts[0].shoal_output(&["cluster", "join-token", "--once", "worker"])?;
+    ensure!(String::from_utf8(output.stderr)?.contains("ends with the running rotation"));
     hosts[0].kill_daemon()?;
     wait_nodes(&hosts[1], 2)?;
-    ensure!(shoal(&hosts[1], "cluster ca --rotate --skip-down")? == new);
+    let output = hosts[1].shoal_output(&["cluster", "ca", "--rotate", "--skip-down"])?;
+    ensure!(
+        output.status.success() && str::from_utf8(&output.stderr)?.contains("rotate once more"),
+        "{output:?}"
+    );
+    ensure!(shoal(&hosts[1], "cluster ca --wait")? == new);
     let status = String::from_utf8(hosts[1].shoal_output(&["status"])?.stdout)?;
     ensure!(status.contains("missed a rotation"), "{status}");
     for index in [0, 3] {
@@ -106,6 +113,35 @@ fn a_rotation_outlasts_its_leader_and_absent_nodes_return() -> Result<()> {
     }
     ensure!(wait_nodes(&hosts[0], 4)?.len() == 4);
     expect_only_root(&hosts, &new)?;
+    finish(hosts)
+}
+
+#[test]
+fn a_manager_rejoins_a_cluster_that_was_restored_with_its_old_root() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &[])?;
+    hosts.push(lan.host("two")?);
+    let (one, two) = (&hosts[0], &hosts[1]);
+    hosts
+        .iter()
+        .try_for_each(|it| it.write_file("/srv/password", "a long enough password"))?;
+    shoal(
+        one,
+        "cluster backup --output /srv/backup --password-file /srv/password",
+    )?;
+    two.write_file(
+        "/srv/backup",
+        std::fs::read(one.external_path("/srv/backup".as_ref()))?,
+    )?;
+    shoal(one, "cluster ca --rotate")?;
+    shoal(two, "cluster restore /srv/backup --password-file /srv/password")?;
+    let command = shoal(two, "cluster join-token worker")?;
+    let flags = command.split_once("cluster join ").context("no command")?.1;
+    let address = flags.rsplit_once(' ').context("no address")?.1;
+    expect_refusal(one, &format!("cluster rejoin {address}"), "add --token")?;
+    shoal(one, &format!("cluster rejoin {flags}"))?;
+    wait_nodes(two, 2)?;
+    expect_only_root(&hosts, &shoal(two, "cluster ca")?)?;
     finish(hosts)
 }
 
@@ -129,6 +165,12 @@ fn limited_tokens_end_and_reading_a_token_is_recorded() -> Result<()> {
     command("--rotate")?;
     ensure!(reads()? == 1);
     expect_refusal(&hosts[2], &revoked, "no longer")?;
+    shoal(&hosts[1], "cluster leave")?;
+    let log = shoal(&hosts[0], "audit")?;
+    ensure!(
+        log.contains("Bootstrap/Leave") && log.contains("worker, for 3600 s, once"),
+        "{log}"
+    );
     finish(hosts)
 }
 
@@ -142,12 +184,18 @@ fn a_workers_image_needs_approval_and_its_socket_is_audited() -> Result<()> {
         shoal(worker, &format!("image tag busybox:1 127.0.0.1:9/{name}"))?;
         expect_refusal(follower, &create(name), "image tag --node three")?;
     }
+    let output = api_command(follower, "docker")
+        .args(["service", "create", "--detach", "127.0.0.1:9/app"])
+        .output()?;
+    ensure!(!output.status.success() && String::from_utf8(output.stderr)?.contains("image tag --node three"));
     shoal(follower, "image tag --node three 127.0.0.1:9/app 127.0.0.1:9/app")?;
     shoal(follower, &create("app"))?;
     shoal(follower, "image save --node three -o /srv/db.tar 127.0.0.1:9/db")?;
     expect_refusal(follower, &create("db"), "image tag --node three")?;
     shoal(follower, "image load --node three -i /srv/db.tar")?;
     shoal(follower, &create("db"))?;
+    let log = shoal(follower, "audit --call ImageLoad --object 127.0.0.1:9/db")?;
+    ensure!(log.contains("on three"), "{log}");
     until("the worker's records", WAIT_TIMEOUT, || {
         let log = shoal(follower, "audit --user socket:0@three --result ok")?;
         ensure!(

@@ -190,7 +190,9 @@ fn a_revoked_client_certificate_loses_dockers_api() -> Result<()> {
     let mut events = remote_command(&host, &client, &["events", "--since", "1"])
         .stdout(Stdio::piped())
         .spawn()?;
-    host.shoal(&["network", "create", "seen"])?;
+    remote(&host, &client, &["network", "create", "seen"])?;
+    let log = host.shoal(&["audit", "--user", "docker:ann", "--result", "ok"])?;
+    ensure!(log.contains("seen"), "{log}");
     let mut lines = BufReader::new(events.stdout.take().context("no output")?).lines();
     lines.next().context("no event arrived")??;
     let id = host.shoal(&["user", "certs", "--quiet", "ann"])?;
