@@ -117,10 +117,13 @@ impl Names {
         name: &str,
     ) -> Option<BTreeSet<IpAddr>> {
         // Resolve a task name such as `3.web` in the first network that has the service `web`. Otherwise it
-        // could match a task of a different `web` in a later network.
-        let service = task_service(name).filter(|service| !service.contains('.'));
+        // could match a task of a different `web` in a later network. `tasks.web` marks the service, because
+        // a task's own scope has `web` but none of its tasks.
+        let tasks = task_service(name)
+            .filter(|service| !service.contains('.'))
+            .map(|service| format!("tasks.{service}"));
         let knows = |records: &&NetworkRecords| {
-            let mut names = [Some(name), service].into_iter().flatten();
+            let mut names = [Some(name), tasks.as_deref()].into_iter().flatten();
             names.any(|name| records.addresses.contains_key(name))
         };
         let mut networks = networks.into_iter().filter_map(|id| self.by_network.get(id));
@@ -329,16 +332,18 @@ mod tests {
             groups: vec![(network.parse().unwrap(), Some(group(network, records)))],
             ..Update::default()
         };
-        let blue: &[(&str, &[&str])] = &[("web", &["10.0.0.9"]), ("1.web", &["10.0.0.1"])];
+        let blue: &[(&str, &[&str])] = &[("tasks.web", &[]), ("1.web", &["10.0.0.1"])];
         let red: &[(&str, &[&str])] = &[
-            ("web", &["10.0.1.9"]),
+            ("tasks.web", &[]),
             ("2.web", &["10.0.1.2"]),
             ("2.db", &["10.0.1.3"]),
         ];
         names.apply(&put("blue", blue));
         names.apply(&put("red", red));
+        names.apply(&put("own", &[("web", &["10.0.0.3"])]));
         let found = |networks: &[&str], name: &str| resolve(&names, networks, name);
         assert_eq!(found(&["blue", "red"], "1.web").as_deref(), Some("10.0.0.1"));
+        assert_eq!(found(&["own", "blue"], "1.web").as_deref(), Some("10.0.0.1"));
         assert_eq!(found(&["blue", "red"], "2.web"), None);
         assert_eq!(found(&["red", "blue"], "2.web").as_deref(), Some("10.0.1.2"));
         assert_eq!(found(&["blue", "red"], "2.db").as_deref(), Some("10.0.1.3"));

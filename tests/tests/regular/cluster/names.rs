@@ -38,6 +38,7 @@ fn task_names_resolve_before_task_is_healthy() -> Result<()> {
     for name in ["peer-1.peer", "peer-1-two", "peer-1-two.blue"] {
         ensure!(client.lookup(name)? == addresses, "{name}");
     }
+    host.shoal(&["exec", "peer.1", "nslookup", "1.peer"])?;
     ensure!(client.lookup("tasks.peer")?.is_empty());
     let vip = client.lookup("peer")?[0];
     ensure!(
