@@ -11,8 +11,8 @@ pub(crate) use retention::check_retention;
 
 use crate::{
     model::{
-        Network, Protocol, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack, StackBackups, StackId, Task,
-        UserRights, host_of, is_project_image, project_stack,
+        BackupHooks, Network, Protocol, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack, StackBackups,
+        StackId, Task, UserRights, host_of, is_project_image, project_stack,
     },
     registry::{image_registry, login_registry},
     rejection::{Rejection, RejectionCode},
@@ -264,10 +264,7 @@ impl<'a> Confinement<'a> {
             volumes: _,
             hooks,
         } = &stack.spec.backups;
-        let is_privileged = hooks
-            .values()
-            .flat_map(|hooks| hooks.pre.iter().chain(&hooks.post))
-            .any(|hook| hook.privileged);
+        let is_privileged = hooks.values().any(BackupHooks::is_privileged);
         options::reject_any([(is_privileged, "privileged backup hooks")])?;
         let mut services = self.after.services_of_stack(&stack.id);
         services

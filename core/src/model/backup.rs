@@ -128,6 +128,12 @@ pub struct BackupHooks {
     pub post: Vec<Hook>,
 }
 
+impl BackupHooks {
+    pub(crate) fn is_privileged(&self) -> bool {
+        self.pre.iter().chain(&self.post).any(|hook| hook.privileged)
+    }
+}
+
 /// The backup settings of a compose file. They are not part of any task spec, so changing them restarts nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StackBackups {

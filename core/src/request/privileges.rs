@@ -4,7 +4,7 @@
 //! with such a privilege, or scaling up a service that has one, is rejected.
 
 use crate::{
-    model::{ContainerSpec, Hook, IpcMode, Mode, Service},
+    model::{BackupHooks, ContainerSpec, Hook, IpcMode, Mode, Service},
     rejection::{Rejection, RejectionCode},
     store::{Change, Object, StoreView},
 };
@@ -27,12 +27,15 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
     "SYS_CHROOT",
 ];
 
-/// Rejects services that request a host privilege, if the cluster forbids them.
+/// Rejects services and backup hooks that request a host privilege, if the cluster forbids them.
 pub(super) fn check(view: &StoreView, changes: &[Change]) -> Result<(), Rejection> {
     if view.cluster().is_none_or(|cluster| cluster.spec.allow_privileged) {
         return Ok(());
     }
     for change in changes {
+        if let Some(owner) = owner_of_new_privileged_hook(view, change) {
+            return Err(forbidden_error(&owner, "privileged backup hooks"));
+        }
         let Change::Put(Object::Service(service)) = change else {
             continue;
         };
@@ -41,10 +44,28 @@ pub(super) fn check(view: &StoreView, changes: &[Change]) -> Result<(), Rejectio
             continue;
         }
         if let Some((field, description)) = first_privilege(&service.spec.task.container) {
-            return Err(forbidden_error(&service.spec.name, field, &description));
+            let owner = format!("service {:?}", service.spec.name);
+            return Err(forbidden_error(&owner, &description).with_field(format!("task.container.{field}")));
         }
     }
     Ok(())
+}
+
+/// Returns the stack or volume whose backup hooks change and include a privileged one.
+fn owner_of_new_privileged_hook(view: &StoreView, change: &Change) -> Option<String> {
+    let is_new = |hooks: &BackupHooks, old: Option<&BackupHooks>| hooks.is_privileged() && old != Some(hooks);
+    if let Change::Put(Object::ClusterVolume(volume)) = change {
+        let old = view.cluster_volume(&volume.name).map(|it| &it.hooks);
+        return is_new(&volume.hooks, old).then(|| format!("volume {:?}", volume.name));
+    }
+    let Change::Put(Object::Stack(stack)) = change else {
+        return None;
+    };
+    let old = |service: &str| view.stack(&stack.id)?.spec.backups.hooks.get(service);
+    let mut hooks = stack.spec.backups.hooks.iter();
+    hooks
+        .any(|(service, it)| is_new(it, old(service)))
+        .then(|| format!("stack {:?}", stack.spec.name))
 }
 
 /// Returns whether the change adds neither a revision nor replicas.
@@ -108,14 +129,11 @@ pub(crate) fn first_privilege(spec: &ContainerSpec) -> Option<(&'static str, Str
     Some((field, description.to_owned()))
 }
 
-fn forbidden_error(service: &str, field: &str, description: &str) -> Rejection {
-    let message = format!(
-        "service {service:?}: the cluster forbids {description} (its setting allow-privileged is false)"
-    );
-    Rejection::new(RejectionCode::Invalid, message)
-        .with_field(format!("task.container.{field}"))
-        .with_hint(
-            "remove it from the service, or have an administrator allow it: `shoal cluster update \
+fn forbidden_error(owner: &str, description: &str) -> Rejection {
+    let message =
+        format!("{owner}: the cluster forbids {description} (its setting allow-privileged is false)");
+    Rejection::new(RejectionCode::Invalid, message).with_hint(
+        "remove it, or have an administrator allow it: `shoal cluster update \
              --allow-privileged`",
-        )
+    )
 }

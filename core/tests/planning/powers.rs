@@ -3,7 +3,10 @@
 //! Each is tried in a new service and in an update, and must be accepted when the setting is true.
 
 use super::world::{self, World};
-use shoal_core::{model::*, request::Request};
+use shoal_core::{
+    model::*,
+    request::{Request, VolumeChange},
+};
 
 type SpecChange = fn(&mut ContainerSpec);
 
@@ -99,6 +102,34 @@ fn privileges_are_rejected_only_when_forbidden() {
                 "{rejection}"
             );
             assert!(rejection.contains("allow-privileged is false"), "{rejection}");
+        }
+    }
+}
+
+#[test]
+fn privileged_backup_hooks_are_rejected_only_when_forbidden() {
+    for (is_allowed, privileged) in [(true, true), (false, false), (false, true)] {
+        let hooks = BackupHooks {
+            pre: Vec::new(),
+            post: vec![hook(privileged)],
+        };
+        let mut spec = StackSpec {
+            name: "shop".into(),
+            services: [("web".into(), service("web", |_| {}))].into(),
+            ..StackSpec::default()
+        };
+        spec.backups.hooks.insert("web".into(), hooks.clone());
+        let volume = VolumeChange::Configure {
+            name: "data".into(),
+            policy: None,
+            hooks,
+        };
+        for request in [
+            Request::DeployStack { spec, prune: true },
+            Request::ChangeVolumes(volume),
+        ] {
+            let rejection = cluster(is_allowed).request(&request).err();
+            assert_eq!(rejection.is_some(), privileged && !is_allowed, "{rejection:?}");
         }
     }
 }
