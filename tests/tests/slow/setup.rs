@@ -100,7 +100,7 @@ fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
     refuse_bad_servers(&laptop, &hosts[2])?;
 
     let setup = format!(
-        "{SETUP} {THIRD} --port 2400 --dispatcher-heartbeat 3s --backup {} --keys-file /srv/keys",
+        "{SETUP} {THIRD} --port 2400 --default-addr-pool 10.200.0.0/16 --dispatcher-heartbeat 3s --backup {} --keys-file /srv/keys",
         S3Server::url("prod")
     );
     laptop.write_file("/srv/keys", keys(&s3, "wrong"))?;
@@ -117,6 +117,8 @@ fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
     }
     expect(&laptop, &setup, "is ready")?;
     expect(&laptop, &setup, "is ready")?;
+    let other_pool = format!("! {SETUP} --default-addr-pool 10.9.0.0/16");
+    expect(&laptop, &other_pool, "they are 10.200.0.0/16")?;
     expect(
         &laptop,
         &format!("! shoal cluster setup other {THIRD}"),

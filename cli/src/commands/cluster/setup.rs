@@ -6,7 +6,7 @@ mod backups;
 mod checks;
 
 use super::{
-    Client, RoleArg,
+    Client, PoolArgs, RoleArg, address_pools, format_pools,
     join_token::{manager_address, one_use_token},
     servers::{Package, Server, all_of},
     update::fetch_cluster,
@@ -20,7 +20,7 @@ use crate::{
     response::rpc_error,
     view::node::Summary,
 };
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
 use shoal_api::v1;
 use shoal_core::{model::Role, problems::is_distance};
@@ -67,6 +67,8 @@ pub(crate) struct SetupArgs {
     /// Back up the cluster, and the data that `shoal up` deploys, daily to s3://BUCKET/PREFIX or a shared folder
     #[arg(long, value_name = "URL")]
     backup: Option<String>,
+    #[command(flatten)]
+    pools: PoolArgs,
     #[command(flatten)]
     location: LocationArgs,
 }
@@ -123,7 +125,7 @@ pub(crate) async fn run(args: SetupArgs) -> Result<()> {
     let has_context = context_path(&args.name)?.exists();
     let servers = Server::open_all(&args.servers).await?;
     let existing = if has_context {
-        Existing::find(&args.name).await?
+        Existing::find(&args.name, &args.pools).await?
     } else {
         Existing::default()
     };
@@ -149,6 +151,7 @@ pub(crate) async fn run(args: SetupArgs) -> Result<()> {
         None => {
             create(
                 &args.name,
+                &args.pools,
                 newcomers
                     .next()
                     .context("no server is left to create the cluster")?,
@@ -172,7 +175,7 @@ pub(crate) async fn run(args: SetupArgs) -> Result<()> {
 }
 
 impl Existing {
-    async fn find(name: &str) -> Result<Self> {
+    async fn find(name: &str, wanted: &PoolArgs) -> Result<Self> {
         let mut client = Client::default();
         client.host.context = Some(name.to_owned());
         let unusable = || {
@@ -185,9 +188,15 @@ impl Existing {
         if status.is_ok_and(|it| it.get_ref().cluster_id.is_empty() && !it.get_ref().locked) {
             return Ok(Self::default());
         }
-        let id = fetch_cluster(&connection).await.with_context(unusable)?.id;
+        let cluster = fetch_cluster(&connection).await.with_context(unusable)?;
+        let pools = address_pools(&cluster.spec.unwrap_or_default())?;
+        ensure!(
+            wanted.matches(&pools),
+            "the address pools of {name} cannot change: they are {}",
+            format_pools(&pools)
+        );
         Ok(Self {
-            id,
+            id: cluster.id,
             nodes: list_nodes(&connection).await?,
             client: Some(Client::over(connection)),
         })
@@ -261,7 +270,7 @@ async fn connect(server: &Server) -> Result<Connection> {
     .await
 }
 
-async fn create(name: &str, first: &Newcomer<'_>) -> Result<Client> {
+async fn create(name: &str, pools: &PoolArgs, first: &Newcomer<'_>) -> Result<Client> {
     let (connection, place) = (connect(first.server).await?, &first.server.destination);
     // Saved first, because it is how a repeated command recognises this cluster as its own.
     let context = Context {
@@ -276,6 +285,9 @@ async fn create(name: &str, first: &Newcomer<'_>) -> Result<Client> {
         advertise_address: first.address.clone(),
         listen_address: first.listen_address(),
         availability: v1::Availability::Active.into(),
+        default_addr_pools: pools.v4(),
+        default_addr_pool_mask_length: pools.default_addr_pool_mask_length.unwrap_or(0),
+        default_addr_pool_v6: pools.v6(),
         ..v1::InitRequest::default()
     };
     connection
