@@ -20,6 +20,9 @@ use tokio::sync::Notify;
 /// limit.
 const MAX_BATCH: usize = 500;
 
+/// How long a step on the way to running waits for a later report to replace it. Each report costs a Raft entry.
+const PROGRESS_DELAY: Duration = Duration::from_millis(200);
+
 /// The latest status report of a task, together with the task and its container.
 #[derive(Clone, Debug)]
 pub struct PostedReport {
@@ -30,6 +33,17 @@ pub struct PostedReport {
     pub wall: WallTime,
     /// The container's health, if it has a health check.
     pub health: Option<HealthStatus>,
+}
+
+impl PostedReport {
+    /// Returns whether the task moves on by itself, and no decision waits for this report.
+    fn is_progress(&self) -> bool {
+        matches!(
+            self.report.state,
+            TaskState::Accepted | TaskState::Preparing | TaskState::Starting
+        ) && self.report.wait.is_none()
+            && self.report.pid.is_none()
+    }
 }
 
 /// A task's health log, with the offset that converts its instants to wall times.
@@ -52,6 +66,8 @@ impl PostedHealthLog {
 struct State {
     tasks: BTreeMap<TaskId, PostedReport>,
     unsent: BTreeSet<TaskId>,
+    /// When the unsent reports are due.
+    due: Option<Instant>,
     /// Tasks that a user has sent a terminating signal.
     killed: BTreeSet<TaskId>,
     health_logs: BTreeMap<TaskId, PostedHealthLog>,
@@ -88,12 +104,23 @@ impl Board {
         let mut state = self.state();
         let id = posted.task.id.clone();
         let is_unchanged = state.tasks.get(&id).map(|old| &old.report) == Some(&posted.report);
+        let delay = if posted.is_progress() {
+            PROGRESS_DELAY
+        } else {
+            Duration::ZERO
+        };
         state.tasks.insert(id.clone(), posted);
         if !is_unchanged {
             state.unsent.insert(id);
-            drop(state);
-            self.changed.notify_one();
+            self.send_within(state, delay);
         }
+    }
+
+    fn send_within(&self, mut state: MutexGuard<'_, State>, delay: Duration) {
+        let due = Instant::now() + delay;
+        state.due = Some(due.min(state.due.unwrap_or(due)));
+        drop(state);
+        self.changed.notify_one();
     }
 
     /// Replaces the task that is stored with a report. Called when the settings of a running task change.
@@ -171,6 +198,9 @@ impl Board {
     pub fn take_unsent(&self) -> Vec<(TaskId, PostedReport)> {
         let mut state = self.state();
         let ids: Vec<TaskId> = state.unsent.iter().take(MAX_BATCH).cloned().collect();
+        if ids.len() == state.unsent.len() {
+            state.due = None;
+        }
         ids.into_iter()
             .filter_map(|id| {
                 state.unsent.remove(&id);
@@ -182,7 +212,16 @@ impl Board {
 
     /// Waits until there may be reports to send.
     pub async fn changed(&self) {
-        self.changed.notified().await;
+        loop {
+            let due = self.state().due;
+            if due.is_some_and(|due| due <= Instant::now()) {
+                return;
+            }
+            tokio::select! {
+                () = self.changed.notified() => {}
+                () = clock::sleep_until(due) => return,
+            }
+        }
     }
 
     /// Queues reports again that were sent but that the managers did not acknowledge.
@@ -193,8 +232,7 @@ impl Board {
                 state.unsent.insert(id);
             }
         }
-        drop(state);
-        self.changed.notify_one();
+        self.send_within(state, Duration::ZERO);
     }
 
     /// Queues every report that is newer than the task state that the managers sent in `set`.
@@ -213,8 +251,7 @@ impl Board {
             .map(|(id, _)| id.clone())
             .collect();
         state.unsent.extend(behind);
-        drop(state);
-        self.changed.notify_one();
+        self.send_within(state, Duration::ZERO);
     }
 }
 
@@ -222,6 +259,7 @@ impl Board {
 mod tests {
     use super::*;
     use crate::{name::container_of, task::Origin, testing::assigned};
+    use futures::FutureExt as _;
 
     fn posted(number: u32, message: &str) -> PostedReport {
         let task = assigned(number);
@@ -235,6 +273,23 @@ mod tests {
             wall: WallTime(0),
             health: None,
         }
+    }
+
+    #[tokio::test]
+    async fn progress_waits_for_a_later_report_or_its_deadline() {
+        let (board, start) = (Board::default(), Instant::now());
+        let mut report = posted(1, "");
+        report.report.state = TaskState::Preparing;
+        board.post(report.clone());
+        board.changed().await;
+        assert!(start.elapsed() >= PROGRESS_DELAY);
+        assert_eq!(board.take_unsent().len(), 1);
+        assert_eq!(board.changed().now_or_never(), None);
+        for state in [TaskState::Starting, TaskState::Running] {
+            report.report.state = state;
+            board.post(report.clone());
+        }
+        assert_eq!(board.changed().now_or_never(), Some(()));
     }
 
     #[test]

@@ -320,8 +320,6 @@ impl<'a> Session<'a> {
                     self.ack_timeout = ack_timeout_after(stored.sent_at.elapsed());
                     self.context.board.events().reports_stored(&stored.tasks);
                     crash::reached("worker.report.4-taken");
-                    // More reports may have been posted in the meantime.
-                    return self.send_reports().await;
                 }
                 Ok(())
             }
