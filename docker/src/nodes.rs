@@ -121,7 +121,7 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     Ok(json(&with_tls_info(&app, &nodes).await?.into()))
 }
 
-/// Returns the JSON of the nodes. All have the cluster's `TLSInfo`, so clients follow a rotation by `RootRotationInProgress`.
+/// Returns the JSON of the nodes. Clients show one whose `TLSInfo` differs from the cluster's as in need of rotation.
 async fn with_tls_info(app: &App, nodes: &[NodeSummary]) -> Result<Vec<Value>, ApiError> {
     let response = app
         .shoald
@@ -129,9 +129,17 @@ async fn with_tls_info(app: &App, nodes: &[NodeSummary]) -> Result<Vec<Value>, A
         .get_cluster(v1::GetClusterRequest { omit_tokens: true })
         .await?;
     let cluster = swarm::cluster(response.get_ref());
+    let trust = response
+        .into_inner()
+        .cluster
+        .and_then(|it| it.status?.trust)
+        .unwrap_or_default();
     let details = |summary: &NodeSummary| {
         let mut details = summary.details();
         details["Description"]["TLSInfo"] = cluster["TLSInfo"].clone();
+        if summary.node.root_step != trust.root_step {
+            details["Description"]["TLSInfo"]["TrustRoot"] = "".into();
+        }
         details
     };
     Ok(nodes.iter().map(details).collect())

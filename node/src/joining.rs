@@ -16,8 +16,6 @@ use shoal_api::convert::{Malformed, error_details};
 use shoal_api::identity::{CLOCK_TOLERANCE, IdentityError, JoinToken, NewKey};
 use shoal_api::v1::{self, ca_client::CaClient};
 use shoal_core::model::{Availability, Role, host_of};
-use std::error::Error;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use tokio::net::lookup_host;
 
@@ -210,24 +208,14 @@ async fn advertised_address(spec: &JoinSpec, listener: Option<SocketAddr>, to: &
 
 /// Converts a connection failure into the most specific error found among the managers that were tried.
 pub(crate) fn diagnose(error: CallError) -> JoinError {
-    let each = match &error {
-        CallError::None(failures) => failures.iter().collect(),
-        one => vec![one],
-    };
-    each.into_iter()
-        .find_map(certificate_error)
-        .unwrap_or(JoinError::Unreachable(error))
+    let diagnosis = error
+        .certificate_errors()
+        .find_map(|(address, it)| certificate_error(address.to_owned(), it));
+    diagnosis.unwrap_or(JoinError::Unreachable(error))
 }
 
-fn certificate_error(error: &CallError) -> Option<JoinError> {
+fn certificate_error(address: String, certificate_error: &rustls::CertificateError) -> Option<JoinError> {
     use rustls::CertificateError as E;
-    let CallError::Connect { address, source } = error else {
-        return None;
-    };
-    let address = address.clone();
-    let Some(rustls::Error::InvalidCertificate(certificate_error)) = find_tls_error(source) else {
-        return None;
-    };
     Some(match certificate_error {
         E::ExpiredContext { time: own, .. } | E::NotValidYetContext { time: own, .. } => {
             JoinError::Certificate {
@@ -238,21 +226,6 @@ fn certificate_error(error: &CallError) -> Option<JoinError> {
         E::UnknownIssuer => JoinError::OtherCluster { address },
         _ => return None,
     })
-}
-
-/// Finds the TLS error in an error's source chain.
-fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        // `io::Error::source` skips the wrapped error, so check that explicitly.
-        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        let found = inner.and_then(|inner| inner.downcast_ref());
-        if let Some(found) = found.or_else(|| error.downcast_ref()) {
-            return Some(found);
-        }
-        next = error.source();
-    }
-    None
 }
 
 #[cfg(test)]

@@ -190,6 +190,12 @@ async fn run_session(
 ) -> SessionOutcome {
     let connection = match context.dial.dial().await {
         Ok(connection) => connection,
+        Err(error) if error.is_other_root() => {
+            return SessionOutcome::Broken(format!(
+                "{}; if this node has missed a rotation of the root CA, run here the command that `shoal cluster join-token worker` prints on a manager",
+                error_chain(&error)
+            ));
+        }
         Err(error) => return SessionOutcome::Broken(error_chain(&error)),
     };
     let address = &connection.address;

@@ -3,6 +3,8 @@
 //! The messages name each address that was tried and why it failed.
 
 use super::CONNECT_TIMEOUT;
+use rustls::CertificateError;
+use std::{error::Error, io};
 
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
@@ -44,6 +46,31 @@ impl CallError {
         shoal_core::error_chain(self)
     }
 
+    /// Returns each address whose certificate this client has refused, with the reason.
+    pub fn certificate_errors(&self) -> impl Iterator<Item = (&str, &CertificateError)> {
+        let failures = if let Self::None(failures) = self {
+            failures
+        } else {
+            std::slice::from_ref(self)
+        };
+        failures.iter().filter_map(|failure| {
+            let rustls::Error::InvalidCertificate(reason) = find_tls_error(failure)? else {
+                return None;
+            };
+            Some((failure.address()?, reason))
+        })
+    }
+
+    /// Returns whether a manager's certificate is from a root that this client does not have.
+    pub fn is_other_root(&self) -> bool {
+        self.certificate_errors().any(|(_, reason)| {
+            matches!(
+                reason,
+                CertificateError::UnknownIssuer | CertificateError::BadSignature
+            )
+        })
+    }
+
     fn address(&self) -> Option<&str> {
         match self {
             Self::Address(address) | Self::Connect { address, .. } | Self::TimedOut { address } => {
@@ -52,6 +79,21 @@ impl CallError {
             Self::NoAddress | Self::None(_) => None,
         }
     }
+}
+
+/// Finds the TLS error in an error's source chain.
+fn find_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    let mut next = Some(error);
+    while let Some(error) = next {
+        // `io::Error::source` skips the wrapped error, so check that explicitly.
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        let found = inner.and_then(|inner| inner.downcast_ref());
+        if let Some(found) = found.or_else(|| error.downcast_ref()) {
+            return Some(found);
+        }
+        next = error.source();
+    }
+    None
 }
 
 fn join_messages(failures: &[CallError]) -> String {

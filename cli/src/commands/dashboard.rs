@@ -44,7 +44,7 @@ pub(crate) struct DashboardArgs {
 
 /// Opens tunnels to whichever manager passed the latest probe.
 struct Tunnels {
-    connection: Connection,
+    connection: watch::Sender<Connection>,
     /// The manager's node ID, sent after every successful probe.
     manager: watch::Sender<String>,
     probe_now: Notify,
@@ -67,13 +67,13 @@ pub(crate) async fn run(client: &Client, args: DashboardArgs) -> Result<()> {
         tokio::spawn(open_browser(url));
     }
     let tunnels = Arc::new(Tunnels {
-        connection,
+        connection: watch::Sender::new(connection),
         manager: watch::Sender::default(),
         probe_now: Notify::new(),
     });
     tokio::select! {
         result = tunnels.serve(listener) => result,
-        result = tunnels.monitor() => result,
+        result = tunnels.monitor(client) => result,
         result = tokio::signal::ctrl_c() => Ok(result?),
     }
 }
@@ -123,7 +123,7 @@ impl Tunnels {
     }
 
     /// Probes the manager until the user's credential is rejected.
-    async fn monitor(&self) -> Result<()> {
+    async fn monitor(&self, client: &Client) -> Result<()> {
         let mut was_reachable = true;
         loop {
             let result = self.probe().await;
@@ -136,15 +136,23 @@ impl Tunnels {
                 }
                 Err(_) => {}
             }
+            // The context may have been renewed after a rotation of the root CA.
+            if !was_reachable && let Ok(connection) = connect(client).await {
+                self.connection.send_replace(connection);
+            }
             let _elapsed = timeout(PROBE_INTERVAL, self.probe_now.notified()).await;
         }
     }
 
+    fn connection(&self) -> Connection {
+        self.connection.borrow().clone()
+    }
+
     /// Returns the manager's node ID. `WhoAmI` moves the connection away from a manager that is down or has no leader.
     async fn probe(&self) -> Result<String, Status> {
-        self.connection.users().who_am_i(v1::WhoAmIRequest {}).await?;
+        self.connection().users().who_am_i(v1::WhoAmIRequest {}).await?;
         Ok(self
-            .connection
+            .connection()
             .control()
             .version(v1::VersionRequest::default())
             .await?
@@ -162,7 +170,7 @@ impl Tunnels {
         let (node, (outgoing, requests)) = (manager.borrow().clone(), mpsc::channel(STREAM_CHUNKS));
         let tunnel = async {
             match self
-                .connection
+                .connection()
                 .dashboard()
                 .tunnel(ReceiverStream::new(requests))
                 .await

@@ -65,10 +65,16 @@ const COLUMNS: &[Column] = &[
 pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) -> Listing {
     let mut listing = Listing::new(COLUMNS);
     let peers = by_address(nodes);
+    let root_step = nodes.iter().map(|it| it.node.root_step).max();
     for summary in nodes.iter().filter(|summary| is_shown(summary)) {
         let node = &summary.node;
         let description = node.description.as_ref();
         let (version, commit) = split_version(description.map_or("", |it| &it.engine_version));
+        let tls_status = match description {
+            None => "Unknown",
+            Some(_) if Some(node.root_step) == root_step => "Ready",
+            Some(_) => "Needs Rotation",
+        };
         let mark = if summary.is_self { " *" } else { "" };
         listing.push(vec![
             node.id.as_str().into(),
@@ -83,8 +89,7 @@ pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) ->
             summary.is_self.into(),
             summary.running_tasks.into(),
             format_labels(&node.spec.labels).into(),
-            // The root certificate never changes, so a node that has connected trusts the current one.
-            description.map_or("Unknown", |_| "Ready").into(),
+            tls_status.into(),
             commit.into(),
         ]);
     }

@@ -105,6 +105,7 @@ fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
             "ExternalCAs": cas,
             "Routing": routing::json(&settings.routing),
         },
+        "RootRotationInProgress": cluster_status(cluster)?.trust.rotation.is_some(),
         "DataPathPort": settings.data_path_port,
         "DefaultAddrPool": v4,
         "SubnetSize": pools.v4_subnet_length,
@@ -175,6 +176,12 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
     let (interval, kept) = (settings.snapshot_interval, settings.max_snapshots.max(1));
     let autolock = if settings.autolock { "on" } else { "" };
     let legacy = if settings.legacy_admins { "accepted" } else { "" };
+    let rotation = cluster_status(cluster)?.trust.rotation.map(|it| {
+        format!(
+            "a rotation started {}; `shoal cluster ca --wait` follows it",
+            ago(it.started_at, now())
+        )
+    });
     let mut rows = vec![
         ("ID", cluster.id.clone()),
         ("Name", spec.name),
@@ -183,6 +190,7 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
         ("Managers", response.managers.to_string()),
         ("Index", format!("{} (epoch {})", position.index, position.epoch)),
         ("Certificates", certificates),
+        ("Root CA", rotation.unwrap_or_default()),
         ("Address pools", pools),
         ("Data path", format!("UDP port {}", settings.data_path_port)),
         (

@@ -88,6 +88,35 @@ fn a_rotation_restarts_no_task_and_locks_the_old_root_out() -> Result<()> {
 }
 
 #[test]
+fn a_running_dashboard_uses_the_renewed_context() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let one = &hosts[0];
+    add_context(one, "ann", &shoal(one, "cluster client-cert --name ann")?)?;
+    let mut dashboard = one
+        .shoal_command(&["--context", "ann", "dashboard", "--no-open", "--port", "8099"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    let load_page = || {
+        until("the page", WAIT_TIMEOUT, || {
+            let output = api_command(one, "curl")
+                .args(["--fail", "--noproxy", "*", "http://127.0.0.1:8099/"])
+                .output()?;
+            ensure!(output.status.success(), "{output:?}");
+            Ok(())
+        })
+    };
+    let result = load_page()
+        .and_then(|()| shoal(one, "--context ann cluster ca --rotate"))
+        .and_then(|_| load_page());
+    dashboard.kill()?;
+    dashboard.wait()?;
+    result?;
+    finish(hosts)
+}
+
+#[test]
 fn a_rotation_outlasts_its_leader_and_absent_nodes_return() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one", "two", "three"], &["four"])?;
@@ -97,6 +126,7 @@ fn a_rotation_outlasts_its_leader_and_absent_nodes_return() -> Result<()> {
     let new = shoal(&hosts[0], "cluster ca --rotate --detach")?;
     let output = hosts[0].shoal_output(&["cluster", "join-token", "--once", "worker"])?;
     ensure!(String::from_utf8(output.stderr)?.contains("ends with the running rotation"));
+    ensure!(shoal(&hosts[0], "cluster info")?.contains("a rotation started"));
     hosts[0].kill_daemon()?;
     wait_nodes(&hosts[1], 2)?;
     let output = hosts[1].shoal_output(&["cluster", "ca", "--rotate", "--skip-down"])?;
@@ -107,8 +137,19 @@ fn a_rotation_outlasts_its_leader_and_absent_nodes_return() -> Result<()> {
     ensure!(shoal(&hosts[1], "cluster ca --wait")? == new);
     let status = String::from_utf8(hosts[1].shoal_output(&["status"])?.stdout)?;
     ensure!(status.contains("missed a rotation"), "{status}");
-    for index in [0, 3] {
+    let args = ["node", "ls", "--format", "{{.TLSStatus}}"];
+    let docker = api_command(&hosts[1], "docker").args(args).output()?;
+    for list in [hosts[1].shoal(&args)?, String::from_utf8(docker.stdout)?] {
+        ensure!(list.matches("Needs Rotation").count() == 2, "{list}");
+    }
+    for index in [3, 0] {
         hosts[index].start_daemon()?;
+        if index == 3 {
+            until("the worker's remedy", WAIT_TIMEOUT, || {
+                let info = shoal(&hosts[index], "cluster info")?;
+                info.find("missed a rotation").context(info)
+            })?;
+        }
         join(&hosts[index], &hosts[1], "worker")?;
     }
     ensure!(wait_nodes(&hosts[0], 4)?.len() == 4);
