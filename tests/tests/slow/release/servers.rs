@@ -74,6 +74,7 @@ fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Resul
         "install -Dm 600 /srv/key .ssh/id_ed25519; echo StrictHostKeyChecking accept-new >.ssh/config",
     )?;
     machines.iter().try_for_each(|it| it.wait_booted().map(drop))?;
+    machines[2].run("dpkg --purge drbd-utils")?;
 
     let servers = machines
         .each_ref()
@@ -91,6 +92,7 @@ fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Resul
         ),
         "is ready",
     )?;
+    machines[2].run("command -v drbdadm")?;
     deploy_and_restore(&laptop)?;
     pebble.wait_trusted(&lan, 3)?;
 
