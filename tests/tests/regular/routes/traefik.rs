@@ -97,6 +97,13 @@ fn routers(net: &Netns, url: &str, port: u16, flags: &str) -> Result<Vec<Option<
         .collect())
 }
 
+/// Returns whether a router has a redirect to HTTPS and no entry points. With TLS on an entry point, Traefik lets everyone
+/// through it there, while Shoal uses the router that is meant for HTTPS.
+fn only_redirects(labels: &[String], router: &str) -> bool {
+    labels.contains(&format!("routers.{router}.middlewares=secure,{router}"))
+        && labels.contains(&format!("routers.{router}.service=web"))
+}
+
 /// Generates the labels of sites until Shoal has accepted enough of them.
 fn translatable_sites(host: &Host, seed: u64) -> Result<Vec<Vec<String>>> {
     let mut dice = Dice::new(seed);
@@ -170,7 +177,8 @@ fn a_translation_lets_no_request_through_that_traefik_stops() -> Result<()> {
                     all.each_ref().map(|it| it[position].as_deref());
                 ensure!(
                     [None, their_plain].contains(&plain)
-                        && [None, their_plain, their_secure, their_other].contains(&secure),
+                        && ([None, their_plain, their_secure, their_other].contains(&secure)
+                            || their_secure.is_some_and(|it| only_redirects(labels, it))),
                     "/{path} with {flags}: {found:?} for {labels:#?}"
                 );
                 passed += usize::from(plain.or(secure).is_some());
