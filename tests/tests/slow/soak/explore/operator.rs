@@ -14,7 +14,7 @@ use shoal_tests::{text, until};
 use std::{
     collections::BTreeMap,
     rc::Rc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 pub(super) struct Operator<'a> {
@@ -30,6 +30,8 @@ pub(super) struct Operator<'a> {
     version: u32,
     /// Whether all steps so far were routine work, which must cause no alert.
     is_routine: bool,
+    /// How long each node will be `recovering` after its next fault, as `docs/status.md` states.
+    recovery_times: [Duration; NODES.len()],
 }
 
 impl<'a> Operator<'a> {
@@ -49,6 +51,7 @@ impl<'a> Operator<'a> {
             project: project.clone(),
             version: 1,
             is_routine: true,
+            recovery_times: [Duration::from_secs(10); NODES.len()],
         };
         let outcome = operator.deploy(Role::Admin, &project)?;
         ensure!(outcome.has_succeeded, "{}", outcome.stderr);
@@ -443,15 +446,22 @@ impl<'a> Operator<'a> {
             Fault::FrozenDisk => host.with_frozen_disk(alert),
         }?;
         self.testbed.webhook.wait(&id, false)?;
-        until("the nodes to be healthy", RECOVERY_TIMEOUT, || {
-            let rows = self.testbed.list("node ls")?;
-            ensure!(
-                rows.iter()
-                    .all(|it| text(it, "Conditions").is_empty() && !text(it, "Network").contains("blocked")),
-                "{rows:?}"
-            );
-            Ok(())
-        })?;
+        let recovery = self.recovery_times[node];
+        self.recovery_times[node] = (recovery * 6).min(Duration::from_mins(30));
+        until(
+            "the nodes to be healthy",
+            RECOVERY_TIMEOUT.max(recovery * 3 / 2),
+            || {
+                let rows = self.testbed.list("node ls")?;
+                ensure!(
+                    rows.iter()
+                        .all(|it| text(it, "Conditions").is_empty()
+                            && !text(it, "Network").contains("blocked")),
+                    "{rows:?}"
+                );
+                Ok(())
+            },
+        )?;
         Ok(Outcome::done())
     }
 
