@@ -96,9 +96,13 @@ impl Runtime {
             .map_err(failed("the snapshot"))?;
         self.inner.crash_point("shoald.remove.4-snapshot-released");
         let volumes = volumes::volume_names(&directory);
-        match tokio::fs::remove_dir_all(directory.path()).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            other => other.map_err(failed("the run directory"))?,
+        // The spec goes first. With it but without its exit record, the container would seem to use its volumes again.
+        let spec = tokio::fs::remove_file(directory.join(layout::SPEC)).await;
+        for result in [spec, tokio::fs::remove_dir_all(directory.path()).await] {
+            match result {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                other => other.map_err(failed("the run directory"))?,
+            }
         }
         self.inner.volumes.plugins().unregister(id);
         Box::pin(volumes::release(&self.inner, volumes)).await;

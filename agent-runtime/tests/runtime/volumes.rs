@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use shoal_agent_runtime::volumes::VolumeSpec;
-use shoal_agent_runtime::{ContainerSpec, Mount, MountKind, Network, PinnedImage, Runtime, RuntimeConfig};
+use shoal_agent_runtime::{
+    ContainerSpec, ContainerState, Mount, MountKind, Network, PinnedImage, Runtime, RuntimeConfig,
+};
 
 use crate::world::{World, fresh_id, leftovers, run_daemon};
 
@@ -43,6 +45,34 @@ fn is_mounted(config: &RuntimeConfig) -> bool {
     mounts
         .lines()
         .any(|line| line.split(' ').nth(4) == Some(&mount_point))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_exited_container_does_not_use_its_volume_during_its_removal() {
+    let world = World::new().await;
+    let spec = with_volume(&world, VolumeSpec::default(), &["true"]);
+    let (id, runtime) = (spec.id.clone(), world.runtime.clone());
+    runtime.create(spec).await.unwrap();
+    // These lengthen the time between the deletions of the container's own files.
+    let directory = world.config.run_dir.join("containers").join(id.as_str());
+    (0..3000).for_each(|number| fs::write(directory.join(number.to_string()), "").unwrap());
+    runtime.start(&id).await.unwrap();
+    runtime.wait(&id).await.unwrap();
+    let removal = tokio::spawn(async move { runtime.remove(&id).await });
+    while !removal.is_finished() {
+        let users = world
+            .runtime
+            .data_users(&["data".to_owned()].into(), &[])
+            .await
+            .unwrap();
+        assert!(
+            users
+                .iter()
+                .all(|it| matches!(it.state, ContainerState::Exited(_))),
+            "{users:?}"
+        );
+    }
+    removal.await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
