@@ -124,6 +124,9 @@ impl Tunnels {
 
     /// Probes the manager until the user's credential is rejected.
     async fn monitor(&self, client: &Client) -> Result<()> {
+        // A later `context use` must not lead to another cluster.
+        let mut own = client.host.clone();
+        own.context = own.selected_context();
         let mut was_reachable = true;
         loop {
             let result = self.probe().await;
@@ -137,7 +140,11 @@ impl Tunnels {
                 Err(_) => {}
             }
             // The context may have been renewed after a rotation of the root CA.
-            if !was_reachable && let Ok(connection) = connect(client).await {
+            if !was_reachable
+                && own.context.is_some()
+                && let Ok(host) = own.resolve()
+                && let Ok(connection) = Connection::open(&host).await
+            {
                 self.connection.send_replace(connection);
             }
             let _elapsed = timeout(PROBE_INTERVAL, self.probe_now.notified()).await;
