@@ -10,6 +10,7 @@ mod project_files;
 pub(crate) mod registries;
 mod replicator;
 mod sources;
+mod survey;
 #[cfg(test)]
 mod tests;
 

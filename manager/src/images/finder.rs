@@ -4,9 +4,13 @@
 //! On the leader it also lets only one node at a time pull an image from its registry. These pull leases are
 //! kept in memory only. After a leader change an image may be pulled twice, which is wasteful but correct.
 
-use super::{holders, platforms::has_same_variant, pulling_node};
+use super::{
+    holders, is_ready,
+    platforms::has_same_variant,
+    pulling_node,
+    survey::{NodeSurvey, Query},
+};
 use crate::{driver::DriverHandle, routing::NodeRouter};
-use futures::{StreamExt as _, stream};
 use shoal_api::v1::{ImageResolveRequest, ImageResolveResponse};
 use shoal_core::{
     model::{NodeId, NodeState, PayloadContent, Platform, Role, TaskId},
@@ -19,25 +23,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 /// Maximum number of nodes queried for one image. In a larger cluster, an image that no task runs is found
 /// only if a manager or one of these nodes has it.
 const MAX_NODES_QUERIED: usize = 64;
-
-/// Maximum number of concurrent queries. Each requires the node to open a connection.
-const QUERY_CONCURRENCY: usize = 16;
-
-/// The timeout for one node. A ready node responds from memory; slower ones are skipped.
-const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The query timeout for a manager node that has never responded to this leader, such as the previous leader
-/// after a power loss. Its node is not marked down for several more seconds, and until then every write that
-/// references an image would wait for it.
-const ABSENT_MANAGER_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// The timeout for all nodes together, since a user or a task is waiting.
-const TOTAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long query results are cached, so that a service on a hundred nodes does not query each node a hundred
 /// times.
@@ -82,6 +72,39 @@ pub(crate) struct ImageFinder {
     handle: DriverHandle,
     nodes: NodeRouter,
     searches: Arc<Mutex<BTreeMap<String, ImageSearch>>>,
+    survey: Arc<NodeSurvey>,
+}
+
+/// Asks nodes to which image a reference resolves.
+struct ImageQuery<'a> {
+    finder: &'a ImageFinder,
+    reference: &'a str,
+    absent_managers: Vec<NodeId>,
+}
+
+impl Query for ImageQuery<'_> {
+    type Match = ImageResolveResponse;
+
+    async fn send(&self, node: &NodeId) -> Option<ImageResolveResponse> {
+        let request = ImageResolveRequest {
+            reference: self.reference.to_owned(),
+        };
+        let response = self.finder.nodes.client(node).image_resolve(request).await;
+        Some(response.ok()?.into_inner()).filter(|found| !found.digest.is_empty())
+    }
+
+    /// A pulled image is not conclusive for a name, because a built or loaded one takes precedence.
+    fn is_conclusive(&self, found: &ImageResolveResponse) -> bool {
+        !found.pulled || self.reference.ends_with(&found.digest)
+    }
+
+    fn is_ready(&self, node: &NodeId) -> bool {
+        is_ready(&self.finder.view(), node)
+    }
+
+    fn is_absent(&self, node: &NodeId) -> bool {
+        self.absent_managers.contains(node)
+    }
 }
 
 /// The time of a query and the nodes that had the image.
@@ -112,6 +135,7 @@ impl ImageFinder {
             handle,
             nodes,
             searches: Arc::default(),
+            survey: Arc::default(),
         }
     }
 
@@ -263,28 +287,13 @@ impl ImageFinder {
             .collect();
         // Managers come first, since users mostly load images there.
         nodes.sort();
-        let absent = &self.absent_managers(&view).await;
-        stream::iter(nodes.into_iter().take(MAX_NODES_QUERIED))
-            .map(|(_, node)| async move {
-                let mut local = self.nodes.client(&node);
-                let request = ImageResolveRequest {
-                    reference: reference.to_owned(),
-                };
-                let node_timeout = if absent.contains(&node) {
-                    ABSENT_MANAGER_TIMEOUT
-                } else {
-                    NODE_TIMEOUT
-                };
-                let response = timeout(node_timeout, local.image_resolve(request)).await;
-                let found = response.ok()?.ok()?.into_inner();
-                (!found.digest.is_empty()).then_some((node, found))
-            })
-            .buffer_unordered(QUERY_CONCURRENCY)
-            .filter_map(std::future::ready)
-            .take(limit)
-            .take_until(sleep(TOTAL_TIMEOUT))
-            .collect()
-            .await
+        let nodes = nodes.into_iter().take(MAX_NODES_QUERIED).map(|(_, node)| node);
+        let query = ImageQuery {
+            finder: self,
+            reference,
+            absent_managers: self.absent_managers(&view).await,
+        };
+        self.survey.run(&query, nodes.collect(), limit).await
     }
 
     /// Returns the manager nodes that are unresponsive and have acknowledged no entry since this leader was
