@@ -28,6 +28,7 @@ use shoal_core::{
 };
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 
 fn spec(name: &str, image: &str, replicas: u32) -> v1::ServiceSpec {
@@ -64,7 +65,8 @@ async fn admin(manager: &TestManager, state: &std::path::Path) -> Channel {
 
 struct Session {
     up: mpsc::Sender<v1::SessionUp>,
-    down: tonic::Streaming<v1::SessionDown>,
+    down: mpsc::UnboundedReceiver<Down>,
+    _reader: AbortOnDropHandle<()>,
 }
 
 fn description(hostname: &str) -> v1::NodeDescription {
@@ -105,9 +107,22 @@ impl Session {
         })
         .await
         .unwrap();
-        let mut client = DispatcherClient::new(channel);
-        let down = client.session(ReceiverStream::new(sent)).await?.into_inner();
-        Ok(Self { up, down })
+        let mut client = DispatcherClient::new(channel.clone());
+        let mut messages = client.session(ReceiverStream::new(sent)).await?.into_inner();
+        let (received, down) = mpsc::unbounded_channel();
+        let reader = tokio::spawn(async move {
+            while let Ok(Some(message)) = messages.message().await {
+                match message.down.unwrap() {
+                    Down::Stream(request) => refuse_stream(channel.clone(), request.stream).await,
+                    other => drop(received.send(other)),
+                }
+            }
+        });
+        Ok(Self {
+            up,
+            down,
+            _reader: AbortOnDropHandle::new(reader),
+        })
     }
 
     async fn send(&self, up: Up) -> bool {
@@ -115,12 +130,7 @@ impl Session {
     }
 
     async fn next(&mut self) -> Down {
-        let message = timeout(TEST_TIMEOUT, self.down.message())
-            .await
-            .unwrap()
-            .unwrap()
-            .unwrap();
-        message.down.unwrap()
+        timeout(TEST_TIMEOUT, self.down.recv()).await.unwrap().unwrap()
     }
 
     /// Waits for the next assigned task.
@@ -133,6 +143,17 @@ impl Session {
             }
         }
     }
+}
+
+/// Accepts a stream and ends it, so that the manager's call to the node fails at once. Without a response, a search for an
+/// image would wait until the node is marked down.
+async fn refuse_stream(channel: Channel, stream: String) {
+    let attached = v1::StreamUp {
+        up: Some(v1::stream_up::Up::Attached(v1::Attached { stream })),
+    };
+    let mut client = v1::streams_client::StreamsClient::new(channel);
+    // The manager may have stopped waiting.
+    drop(client.attach(tokio_stream::once(attached)).await);
 }
 
 /// Returns the first task that the watch reports as running.
