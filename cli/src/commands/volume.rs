@@ -2,6 +2,7 @@
 //!
 //! Docker's commands act on the connected node, or on the one given with `--node`. The others go to the leader.
 
+mod busy;
 mod create;
 mod export;
 pub(crate) mod follow;

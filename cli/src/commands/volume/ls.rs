@@ -86,7 +86,7 @@ async fn warn_of_backups(connection: &Connection) -> Result<()> {
     Ok(())
 }
 
-async fn cluster_volumes(connection: &Connection, sizes: bool) -> Result<Vec<v1::VolumeSummary>> {
+pub(super) async fn cluster_volumes(connection: &Connection, sizes: bool) -> Result<Vec<v1::VolumeSummary>> {
     let batches = connection
         .volumes()
         .list_volumes(v1::ListVolumesRequest { sizes })

@@ -1,11 +1,12 @@
 //! Changes a volume's mirror, and follows the change. The nodes carry it out, so it continues if the command is interrupted.
 
+use super::ls::cluster_volumes;
 use crate::{
     commands::{request_id, service::print_warnings},
     connect::Connection,
     failure::hinted,
     output::{note_line, one_line},
-    response::{collect, rpc_error},
+    response::rpc_error,
 };
 use anyhow::{Result, ensure};
 use shoal_api::v1::{self, StackAction, change_mirror_request::Change};
@@ -82,7 +83,7 @@ pub(super) async fn apply(connection: &Connection, name: &str, change: Change) -
 
 /// Deletes a mirrored volume. Returns false for another volume, and if this node cannot ask a manager.
 pub(super) async fn remove(connection: &Connection, name: &str, node: Option<&str>) -> Result<bool> {
-    let Some(row) = list(connection)
+    let Some(row) = cluster_volumes(connection, false)
         .await
         .unwrap_or_default()
         .into_iter()
@@ -95,7 +96,7 @@ pub(super) async fn remove(connection: &Connection, name: &str, node: Option<&st
     }
     apply(connection, name, Change::Delete(true)).await?;
     let start = Instant::now();
-    while list(connection)
+    while cluster_volumes(connection, false)
         .await?
         .iter()
         .any(|it| it.name == name && it.node == row.node && it.state() == v1::VolumeState::Available)
@@ -145,7 +146,7 @@ pub(crate) async fn warn_of_undeclared(
     let rows = if volumes.is_empty() {
         Vec::new()
     } else {
-        list(connection).await.unwrap_or_default()
+        cluster_volumes(connection, false).await.unwrap_or_default()
     };
     for row in rows.iter().filter(|row| {
         row.mirror.is_some() && volumes.contains(&row.name) && declared(response).all(|it| it.0 != row.name)
@@ -164,15 +165,6 @@ pub(crate) fn declared(response: &v1::DeployStackResponse) -> impl Iterator<Item
         .filter_map(|it| Some((it.subject.strip_prefix("mirror of volume ")?, it.action())))
 }
 
-async fn list(connection: &Connection) -> Result<Vec<v1::VolumeSummary>> {
-    let batches = connection
-        .volumes()
-        .list_volumes(v1::ListVolumesRequest { sizes: false })
-        .await
-        .map_err(rpc_error)?;
-    collect(batches.into_inner(), |it| it.volumes).await
-}
-
 /// Prints the mirror's state until it is done. Returns `None` once the volume has no mirror.
 async fn follow(
     connection: &Connection,
@@ -181,7 +173,7 @@ async fn follow(
 ) -> Result<Option<v1::VolumeSummary>> {
     let (mut shown, mut progressed) = (String::new(), Instant::now());
     loop {
-        let state = match list(connection)
+        let state = match cluster_volumes(connection, false)
             .await
             .map(|all| all.into_iter().find(|it| it.name == name && it.mirror.is_some()))
         {

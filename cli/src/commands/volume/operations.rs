@@ -2,7 +2,7 @@
 //!
 //! The leader carries the operations out, so they continue if the command is interrupted.
 
-use super::{Client, follow::follow};
+use super::{Client, busy::start_when_idle, follow::follow};
 use crate::{
     commands::{backup::SourceArgs, multi::for_each_name, now, request_id},
     complete::{Names, names},
@@ -118,12 +118,10 @@ pub(super) async fn backup(client: &Client, node: Option<String>, args: BackupAr
         consistency: args.consistency.map(|it| v1::Consistency::from(it).into()),
         request_id: request_id(),
     };
-    args.detach
-        .finish(
-            client,
-            client.connect().await?.volumes().back_up_volumes(request).await,
-        )
-        .await
+    let connection = client.connect().await?;
+    let start = async || connection.volumes().back_up_volumes(request.clone()).await;
+    let started = start_when_idle(&connection, &request.names, start).await;
+    args.detach.finish(client, started).await
 }
 
 pub(super) async fn restore(client: &Client, node: Option<String>, args: RestoreArgs) -> Result<()> {
@@ -140,6 +138,7 @@ pub(super) async fn restore(client: &Client, node: Option<String>, args: Restore
         request_id: request_id(),
     };
     let connection = client.connect().await?;
+    // It does not wait for a running backup, which would become the newest and may hold the damage to be undone.
     let started = match request.path {
         Some(_) => connection.volumes().restore_volume_path(request).await,
         None => connection.volumes().restore_volumes(request).await,
@@ -193,12 +192,10 @@ pub(super) async fn move_volumes(client: &Client, from: Option<String>, args: Mo
         to: args.to,
         request_id: request_id(),
     };
-    args.detach
-        .finish(
-            client,
-            client.connect().await?.volumes().move_volumes(request).await,
-        )
-        .await
+    let connection = client.connect().await?;
+    let start = async || connection.volumes().move_volumes(request.clone()).await;
+    let started = start_when_idle(&connection, &request.names, start).await;
+    args.detach.finish(client, started).await
 }
 
 /// Moves all volumes that tie replicas to the node.

@@ -1,8 +1,12 @@
 //! Scheduled backups of a stack, their hooks, and how their failures show.
 
 use super::{database, fails, write};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, finish, folder_store, text, until};
+use std::{
+    io::{BufRead, BufReader, Read},
+    process::Stdio,
+};
 
 const STACK: &str = "
 x-shoal:
@@ -111,6 +115,32 @@ fn back_up_project_folder(host: &Host) -> Result<()> {
     host.shoal(&["backup", "unpin", "--backup", &id, &uploads])?;
     host.shoal(&["backup", "rm", "--backup", &id, &uploads])?;
     Ok(())
+}
+
+#[test]
+fn a_backup_by_hand_waits_for_the_scheduled_one() -> Result<()> {
+    let hosts = vec![Host::with_busybox("waiting")?];
+    let host = &hosts[0];
+    folder_store(&hosts)?;
+    let file = host.dir().join("compose.yaml").display().to_string();
+    let held = "touch /began; until test -e /released; do sleep 0.1; done";
+    let stack = STACK.replace("test ! -e /broken; echo dumped > /data/dump", held);
+    std::fs::write(&file, stack.replace("every: 1s", "every: 1h"))?;
+    host.shoal(&["stack", "deploy", "-c", &file, "app"])?;
+    host.wait_content("app_db.1", "/began", "")?;
+
+    let mut command = host.shoal_command(&["volume", "backup", "app_data"]);
+    let mut backup = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let mut notes = BufReader::new(backup.stderr.take().context("no pipe")?);
+    let mut note = String::new();
+    notes.read_line(&mut note)?;
+    host.run_script("app_db.1", "touch /released")?;
+    notes.read_to_string(&mut note)?;
+    ensure!(backup.wait()?.success(), "{note}");
+    ensure!(note.starts_with("app_data: waiting for the backup"), "{note}");
+    let backups = host.backups("app_data")?;
+    ensure!(backups.len() == 2, "{backups:?}");
+    finish(hosts)
 }
 
 #[test]
