@@ -113,7 +113,8 @@ fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
             "set -m; : >log; ({setup}) >log 2>&1 & while ! grep -q '{step}' log && kill -0 $!; do sleep 0.1; done; sleep 0.2; kill -INT -- -$!; wait; cat log"
         );
         laptop.write_file("/srv/interrupt", script)?;
-        expect(&laptop, "bash /srv/interrupt", step)?;
+        // A test run in the background inherits an ignored SIGINT.
+        expect(&laptop, "env --default-signal=INT bash /srv/interrupt", step)?;
     }
     expect(&laptop, &setup, "is ready")?;
     expect(&laptop, &setup, "is ready")?;
