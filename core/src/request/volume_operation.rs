@@ -310,7 +310,8 @@ fn check_conflicts(view: &StoreView, new: &VolumeOperation) -> PlanResult<()> {
                 || new.nodes().iter().any(|node| other.involves(&volume.name, node))
         };
         if let Some(other) = running.iter().find(conflicts) {
-            let name = &volume.name;
+            // A copy under a new name shares only the repository with the volume that is busy.
+            let name = &other.volumes.iter().find(|it| is_same(it)).unwrap_or(volume).name;
             return Err(Rejection::new(
                 RejectionCode::InUse,
                 format!("a {} of volume {name} is in progress", other.kind.name()),

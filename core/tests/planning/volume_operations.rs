@@ -327,6 +327,14 @@ fn the_volumes_of_a_task_are_backed_up_together_and_one_operation_at_a_time() {
         start(&mut world, move_db(None)).unwrap_err().message,
         "a backup of volume data is in progress"
     );
+    let mut copy = restore(&["data"]);
+    if let OperationRequest::Restore { volumes, .. } = &mut copy {
+        (volumes[0].name, volumes[0].replica) = ("copy".to_owned(), None);
+    }
+    assert_eq!(
+        start(&mut world, copy).unwrap_err().message,
+        "a backup of volume data is in progress"
+    );
     advance(&mut world, &id, complete(2));
     world.pass(Duration::from_secs(3590));
     assert_eq!(scheduled(&world), []);

@@ -180,11 +180,6 @@ impl Workload {
             found == rows.to_string(),
             "the database has {found} of {rows} rows"
         );
-        // A policy without a schedule overrides the stack's. A restore would be refused while a backup runs.
-        hosts[0].shoal(&["volume", "update", "--backup-to=far", "app_db"])?;
-        until("the last backup", WAIT_TIMEOUT, || {
-            hosts[0].shoal(&["volume", "backup", "app_db"])
-        })?;
         let backups = hosts[0].backups("app_db")?.len();
         Ok(Totals {
             requests,

@@ -138,10 +138,15 @@ pub(super) async fn restore(client: &Client, node: Option<String>, args: Restore
         request_id: request_id(),
     };
     let connection = client.connect().await?;
-    // It does not wait for a running backup, which would become the newest and may hold the damage to be undone.
-    let started = match request.path {
-        Some(_) => connection.volumes().restore_volume_path(request).await,
-        None => connection.volumes().restore_volumes(request).await,
+    let start = async || match request.path {
+        Some(_) => connection.volumes().restore_volume_path(request.clone()).await,
+        None => connection.volumes().restore_volumes(request.clone()).await,
+    };
+    let started = if request.backup.is_empty() && request.at.is_none() {
+        // A running backup would become the newest, and may hold the damage that is to be undone.
+        start().await
+    } else {
+        start_when_idle(&connection, &request.names, start).await
     };
     args.detach.finish(client, started).await
 }

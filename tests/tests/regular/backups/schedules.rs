@@ -118,7 +118,7 @@ fn back_up_project_folder(host: &Host) -> Result<()> {
 }
 
 #[test]
-fn a_backup_by_hand_waits_for_the_scheduled_one() -> Result<()> {
+fn commands_wait_for_a_running_backup() -> Result<()> {
     let hosts = vec![Host::with_busybox("waiting")?];
     let host = &hosts[0];
     folder_store(&hosts)?;
@@ -129,18 +129,32 @@ fn a_backup_by_hand_waits_for_the_scheduled_one() -> Result<()> {
     host.shoal(&["stack", "deploy", "-c", &file, "app"])?;
     host.wait_content("app_db.1", "/began", "")?;
 
-    let mut command = host.shoal_command(&["volume", "backup", "app_data"]);
-    let mut backup = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
-    let mut notes = BufReader::new(backup.stderr.take().context("no pipe")?);
+    run_after_held_backup(host, &["volume", "backup", "app_data"])?;
+    let backups = host.backups("app_data")?;
+    ensure!(backups.len() == 2, "{backups:?}");
+
+    host.run_script("app_db.1", "rm /began /released")?;
+    host.shoal(&["volume", "backup", "--detach", "app_data"])?;
+    host.wait_content("app_db.1", "/began", "")?;
+    let restore = ["volume", "restore", "--as", "copy", "app_data"];
+    fails(host, &restore, "a backup of volume app_data is in progress")?;
+    run_after_held_backup(host, &[&restore[..], &["--backup", &backups[0]]].concat())?;
+    host.wait_volume_dir("copy")?;
+    finish(hosts)
+}
+
+/// Runs a command that must wait for the backup whose hook is held, and then releases that hook.
+fn run_after_held_backup(host: &Host, args: &[&str]) -> Result<()> {
+    let mut command = host.shoal_command(args);
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let mut notes = BufReader::new(child.stderr.take().context("no pipe")?);
     let mut note = String::new();
     notes.read_line(&mut note)?;
     host.run_script("app_db.1", "touch /released")?;
     notes.read_to_string(&mut note)?;
-    ensure!(backup.wait()?.success(), "{note}");
+    ensure!(child.wait()?.success(), "{note}");
     ensure!(note.starts_with("app_data: waiting for the backup"), "{note}");
-    let backups = host.backups("app_data")?;
-    ensure!(backups.len() == 2, "{backups:?}");
-    finish(hosts)
+    Ok(())
 }
 
 #[test]
