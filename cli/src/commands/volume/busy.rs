@@ -14,7 +14,7 @@ use tonic::Status;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often to wait. A frequent schedule may start its next backup first.
+/// The maximum number of waits for one command. A frequent schedule may start its next backup first.
 const MAX_WAITS: usize = 5;
 
 /// Calls `start`, and calls it again if a backup or check of one of the named volumes was in its way.
@@ -36,7 +36,7 @@ pub(super) async fn start_when_idle<T>(
     start().await
 }
 
-/// Returns whether it had to wait.
+/// Waits until no backup or check of the volumes is running. Returns whether it had to wait.
 async fn await_idle(connection: &Connection, names: &[String]) -> bool {
     let mut has_waited = false;
     // If the list fails, the next attempt to start reports why.
