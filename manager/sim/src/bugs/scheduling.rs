@@ -4,8 +4,8 @@ use super::PlantedBug;
 use crate::promises::volume_of;
 use shoal_core::{
     model::{
-        DesiredState, IdGen, RestartCondition, Revision, RevisionKey, Service, Task, TaskId, TaskState,
-        UpdateState, Wait, WaitCode,
+        DesiredState, IdGen, JobRun, RestartCondition, Revision, RevisionKey, RunState, Service, Task,
+        TaskId, TaskState, UpdateState, Wait, WaitCode,
     },
     request::{Response, StackAction},
     store::{Change, Object, StoreView},
@@ -81,9 +81,18 @@ fn misplace(bug: PlantedBug, view: &StoreView, task: &Task) -> Option<Task> {
     Some(next)
 }
 
+/// Leaves a scheduled time unhandled. When the planner then skips that time because it has a run, starts another one.
 fn forget_time(view: &StoreView, service: &Service) -> Option<Service> {
-    let mut next = service.clone();
-    next.automation.job.handled_until = view.service(&service.id)?.automation.job.handled_until;
+    let (old, mut next) = (&view.service(&service.id)?.automation.job, service.clone());
+    let job = &mut next.automation.job;
+    let due = std::mem::replace(&mut job.handled_until, old.handled_until);
+    let ended = (old.runs.last()).filter(|run| run.due == Some(due) && run.state != RunState::Running);
+    job.runs.extend(ended.map(|run| JobRun {
+        number: run.number + 1,
+        state: RunState::Running,
+        finished_at: None,
+        ..run.clone()
+    }));
     Some(next)
 }
 
