@@ -136,6 +136,57 @@ fn a_deploy_neither_starts_nor_ends_a_run() {
 }
 
 #[test]
+fn a_stack_rollback_skips_a_revision_only_if_its_run_has_failed() {
+    fn end(world: &mut World, state: TaskState) {
+        world.run_workers();
+        world.end(&live(world, "shop_job")[0].id, state);
+        world.run_workers();
+    }
+    fn act(world: &mut World, action: JobAction) {
+        let reference = "shop_job".to_owned();
+        let request = Request::ChangeAutomation(AutomationChange::Job { reference, action });
+        world.request(&request).unwrap();
+        world.settle();
+    }
+    type Progress = fn(&mut World);
+    let cases: [(&str, Progress, &str); 5] = [
+        ("starting", |_| {}, "job:2"),
+        ("stopped early", |world| act(world, JobAction::Stop), "job:2"),
+        ("running", World::run_workers, "job:2"),
+        ("completed", |world| end(world, TaskState::Complete), "job:2"),
+        ("failed", |world| end(world, TaskState::Failed), "job:1"),
+    ];
+    for (name, progress, expected) in cases {
+        let mut world = every_minute(ONE, JobSchedule::default());
+        let job = service(&world, "job").spec.clone();
+        let deploy = |image: &str| {
+            let mut job = job.clone();
+            job.task.container.image = image.to_owned();
+            let spec = StackSpec {
+                name: "shop".to_owned(),
+                services: [("job".to_owned(), job)].into(),
+                ..StackSpec::default()
+            };
+            Request::DeployStack { spec, prune: true }
+        };
+        run(&mut world, &deploy("job:1"));
+        run(&mut world, &deploy("job:2"));
+        act(&mut world, JobAction::Run);
+        assert_eq!(live(&world, "shop_job")[0].status.started, None);
+        progress(&mut world);
+        run(&mut world, &deploy("job:3"));
+        let rollback = Request::RollbackStack {
+            reference: "shop".to_owned(),
+            to: None,
+            prune: true,
+        };
+        run(&mut world, &rollback);
+        let restored = service(&world, "shop_job");
+        assert_eq!(restored.spec.task.container.image, expected, "{name}");
+    }
+}
+
+#[test]
 fn a_long_run_is_replaced_or_causes_skips_until_its_timeout() {
     let mut world = every_minute(
         ONE,
