@@ -31,14 +31,14 @@ pub(crate) fn last_good(view: &StoreView, service: &Service) -> u64 {
 /// successful.
 pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
     let tasks = || view.tasks_of_service(&service.id);
-    // No deploy waits for a scheduled run, so its task says nothing about the revision until it starts or fails.
-    let is_evidence = |task: &Task| {
+    // Ignore a scheduled job's task until it starts or fails. A deploy succeeds without waiting for it.
+    let is_counted = |task: &Task| {
         !service.is_scheduled()
             || task.status.started.is_some()
             || (restart::ended_by_itself(task) && !restart::was_lost(task))
     };
     let mut current = tasks()
-        .filter(|task| task.revision == service.revision && is_evidence(task))
+        .filter(|task| task.revision == service.revision && is_counted(task))
         .peekable();
     if current.peek().is_some() && dependencies::is_awaited(view, service) {
         return dependencies::is_complete(view, service);
