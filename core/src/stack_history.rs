@@ -58,11 +58,24 @@ pub(crate) fn after_deploy(
 /// rolled back.
 fn has_failed(view: &StoreView, stack: &Stack) -> bool {
     let deployed_payloads = payload_versions(view, &stack.spec);
-    stack.spec.services.values().any(|spec| {
+    stack.spec.services.iter().any(|(name, spec)| {
         view.service_by_name(&spec.name).is_some_and(|service| {
-            !rollback::has_run(view, service) || was_rolled_back(service, &spec.task, &deployed_payloads)
+            let has_run = rollback::has_run(view, service) || ran_in_earlier_deploy(stack, name, service);
+            !has_run || was_rolled_back(service, &spec.task, &deployed_payloads)
         })
     })
+}
+
+/// Returns whether the service was never updated, and a successful deploy had the same spec for it.
+///
+/// Such a service has no update status that records its success. Its tasks may not show it either, because scaling
+/// and the task history limit delete them.
+fn ran_in_earlier_deploy(stack: &Stack, name: &str, service: &Service) -> bool {
+    let spec = stack.spec.services.get(name);
+    let mut successful = stack.history.iter().filter(|revision| !revision.failed);
+    service.revision == 1
+        && service.update.is_none()
+        && successful.any(|revision| revision.spec.services.get(name) == spec)
 }
 
 fn was_rolled_back(service: &Service, deployed: &TaskSpec, payloads: &[PayloadKey]) -> bool {
