@@ -38,7 +38,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
 };
-use successor::{predecessor, predecessor_stopping};
+use successor::{awaits_predecessor, predecessor, predecessor_stopping};
 use table::{FAILURE_WINDOW, NodeTable};
 use volumes::VolumeWaiters;
 
@@ -340,6 +340,11 @@ impl Scheduler {
             let Some(task) = draft.view().task(&id).cloned() else {
                 continue;
             };
+            if awaits_predecessor(draft.view(), &task) {
+                mark_pending(draft, &id, WaitCode::OldTaskStopping, String::new());
+                self.by_volume.add(&task);
+                continue;
+            }
             if requirements.affinity.separates_replicas() {
                 requirements.affinity = AffinityRules::of(draft.view(), &service, Some(&task.slot));
                 selector = NodeSelector::new(&self.table, &requirements);
