@@ -1,7 +1,7 @@
 //! Docker's default seccomp profile, as tables.
 //!
 //! Tests compare it with the rules of running Docker 26.1.5 containers, with default, no and all
-//! capabilities.
+//! capabilities. The rules for `socket` are stricter than that version's.
 
 use super::FLAG_SPEC_ALLOW;
 use super::profile::{Action, Arch, ArgTest, Compare, Conditions, Coverage, KernelVersion, Profile, Rule};
@@ -9,7 +9,13 @@ use crate::caps::{Capability, CapabilitySet};
 
 const EPERM: u16 = 1;
 const ENOSYS: u16 = 38;
+
+/// The kernel's crypto interface. Few programs use it, and it has allowed privilege escalation (CVE-2026-31431).
+const AF_ALG: u64 = 38;
+/// Reaches a virtual machine's host regardless of network namespaces.
 const AF_VSOCK: u64 = 40;
+/// An upper bound for address families, with room for future ones. Linux 6.12 has 46.
+const FAMILY_LIMIT: u64 = 64;
 
 /// `CLONE_NEWCGROUP | NEWUTS | NEWIPC | NEWUSER | NEWPID | NEWNET | NEWNS`: the `clone` flags that create a
 /// namespace.
@@ -138,8 +144,7 @@ pub(super) fn profile() -> Profile {
             ..Conditions::default()
         },
     ));
-    // `AF_VSOCK` reaches the VM's host regardless of network namespaces.
-    rules.push(with_arg_test(allow("socket"), 0, Compare::Ne, AF_VSOCK));
+    rules.extend(socket_rules());
     for value in PERSONALITIES {
         rules.push(with_arg_test(allow("personality"), 0, Compare::Eq, value));
     }
@@ -168,6 +173,15 @@ pub(super) fn profile() -> Profile {
         load_flags: FLAG_SPEC_ALLOW,
         rules,
     }
+}
+
+/// Allows every address family except `AF_ALG` and `AF_VSOCK`. The kernel ignores the upper half of the argument, so a
+/// rule without an upper bound would allow those two as well.
+fn socket_rules() -> impl Iterator<Item = Rule> {
+    let later = (AF_ALG + 1..FAMILY_LIMIT).filter(|family| *family != AF_VSOCK);
+    std::iter::once((Compare::Lt, AF_ALG))
+        .chain(later.map(|family| (Compare::Eq, family)))
+        .map(|(compare, family)| with_arg_test(allow("socket"), 0, compare, family))
 }
 
 /// Allows creating threads and processes, but not namespaces. `clone3` passes its flags by pointer, which a

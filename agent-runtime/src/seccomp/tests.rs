@@ -130,9 +130,19 @@ fn default_profile_filters_arguments_as_docker_does() {
     for bad in [1, 0x4_0000, 0x1_0000_0000] {
         check("personality", &[bad], EPERM);
     }
-    check("socket", &[40, 1, 0], EPERM);
-    check("socket", &[2, 1, 0], ALLOW);
-    check("socket", &[38, 5, 0], ALLOW);
+}
+
+#[test]
+fn default_profile_refuses_only_crypto_and_vsock_sockets() {
+    for capabilities in [CapabilitySet::EMPTY, CapabilitySet::DOCKER_DEFAULT, ALL] {
+        let filter = default_filter(capabilities);
+        let socket = |family: u64| evaluate(&filter, Arch::X86_64, "socket", &[family, 5, 0]);
+        for family in 0..64 {
+            let expected = if [38, 40].contains(&family) { EPERM } else { ALLOW };
+            assert_eq!(socket(family), expected, "family {family}");
+            assert_eq!(socket(family | 1 << 32), EPERM, "family {family} with high bits");
+        }
+    }
 }
 
 #[test]
@@ -254,7 +264,12 @@ fn resolved_rules_match_docker() {
         }
         ours.sort();
         ours.dedup();
-        assert_eq!(ours, golden[set], "{set}");
+        // That version allows `AF_ALG`. Another test covers every address family.
+        let mut expected = golden[set].clone();
+        for rules in [&mut ours, &mut expected] {
+            rules.retain(|rule| !rule.starts_with("socket "));
+        }
+        assert_eq!(ours, expected, "{set}");
     }
 }
 
