@@ -128,9 +128,10 @@ pub fn tables(view: &StoreView, node: &NodeId, actual: &NetworkTables) -> Vec<St
     differences("node", &actual.nodes, &expected.nodes, &mut violations);
     differences("place", &actual.places, &expected.places, &mut violations);
     for (id, _) in actual.endpoints.iter().filter(|(_, endpoint)| !endpoint.draining) {
-        let offered = view
-            .task(id)
-            .is_some_and(|task| task.desired <= DesiredState::Running);
+        let offered = view.task(id).is_some_and(|task| {
+            let is_own = task.node.as_ref() == Some(node);
+            task.desired <= DesiredState::Running || (is_own && task.is_disconnected())
+        });
         if !offered {
             violations.push(format!("endpoint {id:?} should stop but is not draining"));
         }

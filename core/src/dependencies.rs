@@ -154,7 +154,7 @@ fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool 
         // A job's task may complete before it is ever reported as running.
         StartCondition::Healthy => current.any(|task| {
             let state = task.status.state;
-            state == TaskState::Running || (is_job && state == TaskState::Complete)
+            (state == TaskState::Running && is_live(task)) || (is_job && state == TaskState::Complete)
         }),
         StartCondition::Completed => is_complete(view, other),
     }

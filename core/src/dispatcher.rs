@@ -24,6 +24,6 @@ pub use scope::tables_for;
 pub use session_start::SessionStart;
 pub use sessions::Sessions;
 pub use tables::{
-    NetworkTables, TableCanary, TableEndpoint, TableNames, TableNetwork, TableNode, TablePlacement,
-    TableService, TableServiceNetwork, TableUnderlay, TablesDiff,
+    NetworkTables, TABLES_VERSION, TableCanary, TableEndpoint, TableNames, TableNetwork, TableNode,
+    TablePlacement, TableService, TableServiceNetwork, TableUnderlay, TablesDiff,
 };

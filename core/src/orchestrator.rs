@@ -1,10 +1,11 @@
 //! Orchestrators: they decide which slots each service has, and which task each slot has.
 //!
 //! `slot` reconciles one slot (restarts, evictions, promotion, history), `replicated` the number of slots,
-//! `global` the nodes that need one, `job` the missing completions, `standalone` standalone containers, and
-//! `drain` the order in which running tasks leave a node. The planner calls them for dirty objects. They
-//! write tasks into its draft and never schedule them.
+//! `global` the nodes that need one, `job` the missing completions, `standalone` standalone containers,
+//! `drain` the order in which running tasks leave a node, and `adoption` the tasks of nodes that were down. The planner
+//! calls them for dirty objects. They write tasks into its draft and never schedule them.
 
+pub(crate) mod adoption;
 pub(crate) mod census;
 pub(crate) mod drain;
 pub(crate) mod eviction;

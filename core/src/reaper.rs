@@ -192,6 +192,9 @@ fn orphan_if_lost(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
         TaskNode::Down(node) => node.status.at.after(ORPHAN_AFTER),
         TaskNode::Gone => draft.now,
     };
+    if due > draft.now && task.is_disconnected() {
+        return Some(due);
+    }
     if due > draft.now {
         // Record that the node is down, so that clients waiting for the task to stop can see why it does not.
         let mut next = task.clone();

@@ -25,6 +25,9 @@ pub fn after_report(task: &Task, reported: Option<&Wait>, now: Timestamp) -> Opt
     if task.status.state.is_terminal() {
         return None;
     }
+    if task.is_disconnected() {
+        return task.wait.clone();
+    }
     if task.desired >= DesiredState::Shutdown {
         return Some(wait(task, WaitCode::Stopping, stopping_detail(task), now));
     }

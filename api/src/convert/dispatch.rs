@@ -25,6 +25,7 @@ wire_struct!(TaskAssignment <=> v1::TaskAssignment {
     standalone <=> own,
     depends_on,
     data,
+    awaits_report,
 });
 
 wire_struct!(TaskReport <=> v1::TaskReport {

@@ -81,6 +81,8 @@ pub struct TaskAssignment {
     pub depends_on: BTreeSet<String>,
     /// The data that the task must mount, by volume name or path. The node may create the task's other data.
     pub data: BTreeMap<String, DataId>,
+    /// Whether the node must report the task even if its status is unchanged, so that the managers can adopt it.
+    pub awaits_report: bool,
 }
 
 /// Returns whether the task is assigned and must therefore be sent to its node.
@@ -124,7 +126,11 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
     container.stop_signal = task.stop.signal.clone().or(container.stop_signal.take());
     Some(TaskAssignment {
         data: identity::to_mount(view, task, &spec.container),
-        task: task.clone(),
+        task: Task {
+            desired: task.requested_state(),
+            ..task.clone()
+        },
+        awaits_report: task.is_disconnected(),
         service_name: service.map_or_else(String::new, |service| service.spec.name.clone()),
         stack_name: stack.map_or_else(String::new, |stack| stack.spec.name.clone()),
         spec,
@@ -175,7 +181,7 @@ pub fn payload_contents(
     id: &TaskId,
 ) -> Result<Vec<PayloadContent>, Rejection> {
     let assigned = |task: &&Arc<Task>| {
-        let is_current = task.desired <= DesiredState::Running && !task.status.state.is_terminal();
+        let is_current = task.requested_state() <= DesiredState::Running && !task.status.state.is_terminal();
         task.node.as_ref() == Some(node) && is_assigned(task) && is_current
     };
     let task = view.task(id).filter(assigned).ok_or_else(|| {

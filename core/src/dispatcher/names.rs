@@ -63,7 +63,7 @@ pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<
         attachments,
         short_id,
         hostnames: hostname.into_iter().chain(qualified).collect(),
-        stopping: task.desired >= DesiredState::Shutdown,
+        stopping: task.requested_state() >= DesiredState::Shutdown,
         awaits_health: task.awaits_health(),
     })
 }

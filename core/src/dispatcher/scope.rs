@@ -12,6 +12,7 @@ use super::{
         NetworkTables, TableEndpoint, TableNetwork, TableNode, TablePlacement, TableService,
         TableServiceNetwork, TableUnderlay,
     },
+    task_change::TaskEntries,
 };
 use crate::{
     allocator::gateways,
@@ -31,11 +32,17 @@ pub fn tables_for(view: &StoreView, node: &NodeId) -> NetworkTables {
     let scope = ScopeTracker::of(view, node).scope();
     let networks = view.networks().filter(|network| scope.has_network(network));
     let services = scope.services(view);
-    let endpoints = scope.endpoints(view, node);
-    let tasks = || {
-        let in_scope = endpoints.iter().filter_map(|id| view.task(id));
-        in_scope.filter(|task| is_visible_to(node, task, task_node(view, task)))
-    };
+    let (mut endpoints, mut places) = (BTreeMap::new(), BTreeMap::new());
+    for task in scope
+        .endpoints(view, node)
+        .into_iter()
+        .filter_map(|id| view.task(id))
+    {
+        let entries = TaskEntries::of(view, TaskContext::of(view, task));
+        let (endpoint, placement) = entries.seen_by(node);
+        endpoints.extend(endpoint.map(|endpoint| (task.id.clone(), endpoint.into_owned())));
+        places.extend(placement.map(|placement| (task.id.clone(), placement.into_owned())));
+    }
     NetworkTables {
         pools: pools(view),
         data_path_port: data_path_port(view),
@@ -46,22 +53,12 @@ pub fn tables_for(view: &StoreView, node: &NodeId) -> NetworkTables {
             .into_iter()
             .filter_map(|id| Some((id.clone(), table_service(view.service(id)?))))
             .collect(),
-        endpoints: tasks()
-            .filter_map(|task| {
-                let service = view.service(&task.service).map(AsRef::as_ref);
-                Some((task.id.clone(), table_endpoint(view, task, service)?))
-            })
-            .collect(),
+        endpoints,
         nodes: view
             .nodes()
             .filter_map(|node| Some((node.id.clone(), table_node(node)?)))
             .collect(),
-        places: tasks()
-            .filter_map(|task| {
-                let placement = table_placement(view, TaskContext::of(view, task))?;
-                placement.is_for(node).then(|| (task.id.clone(), placement))
-            })
-            .collect(),
+        places,
     }
 }
 
@@ -144,12 +141,6 @@ pub(super) fn table_node(node: &Node) -> Option<TableNode> {
     })
 }
 
-/// Returns whether the task belongs in `viewer`'s tables. A task on a down or removed node stays only in that
-/// node's own tables, because the node may just be partitioned and still running.
-pub(super) fn is_visible_to(viewer: &NodeId, task: &Task, task_node: Option<&Node>) -> bool {
-    task.node.as_ref() == Some(viewer) || task_node.is_some_and(is_up)
-}
-
 pub(super) fn is_up(node: &Node) -> bool {
     node.status.state != NodeState::Down
 }
@@ -223,7 +214,7 @@ pub(super) fn table_endpoint(
         node,
         attachments,
         on_wire,
-        draining: task.desired >= DesiredState::Shutdown,
+        draining: task.requested_state() >= DesiredState::Shutdown,
         ports: revision_ports(view, task, service),
         moved_ports: service
             .filter(|it| it.revision != task.revision)

@@ -49,6 +49,7 @@ struct Session {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SentTask {
     desired: DesiredState,
+    is_disconnected: bool,
     not_before: Option<Timestamp>,
     stop: StopOptions,
     /// These change when a running container is connected to or disconnected from a network.
@@ -70,6 +71,7 @@ impl SentTask {
         Self {
             container_name: spec.and_then(container_name).cloned(),
             desired: task.desired,
+            is_disconnected: task.is_disconnected(),
             not_before: task.not_before,
             stop: task.stop.clone(),
             attachments: task.attachments.clone(),

@@ -12,6 +12,11 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::IpAddr};
 
+/// The version of the tables' fields and of the rules that derive them. A diff applies only to tables of the same version.
+/// Earlier releases send their entry version instead, so this is never lower than that.
+pub const TABLES_VERSION: u32 = 19;
+const _: () = assert!(TABLES_VERSION >= crate::store::ENTRY_VERSION);
+
 /// The full network tables of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkTables {
@@ -56,7 +61,7 @@ pub struct TablePlacement {
     /// encryption support never sends plaintext traffic to them.
     #[serde(default)]
     pub encrypted: Vec<Addresses>,
-    /// Absent if the task is in `ingress` only, or the manager is of an earlier release.
+    /// Absent if the task is in `ingress` only, its node is down, or the manager is of an earlier release.
     #[serde(default)]
     pub names: Option<TableNames>,
 }

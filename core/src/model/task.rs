@@ -57,7 +57,7 @@ pub struct Task {
     /// The container of another service whose network, PID or IPC namespace the task shares. Assigned
     /// together with the node.
     pub network_container: Option<String>,
-    /// Written only by managers, and never moves backwards.
+    /// Written only by managers. It moves backwards only when a [disconnected](Self::is_disconnected) task is adopted.
     pub desired: DesiredState,
     pub status: TaskStatus,
     /// End of the restart delay. Until then the task is held at `ready`.
@@ -99,6 +99,37 @@ impl Task {
                 .wait
                 .as_ref()
                 .is_some_and(|wait| wait.code == WaitCode::Unhealthy)
+    }
+
+    /// Returns whether the task has lost its slot only because its node went down. The node is not asked to stop such a
+    /// task, so it can be adopted.
+    ///
+    /// A requested stop has the wait code `Stopping`. A disconnected task has `NodeNotTaken`, or `NoReadyNode` once its
+    /// connections are closed. Earlier releases can store both, and treat the task as stopping.
+    pub fn is_disconnected(&self) -> bool {
+        self.desired == DesiredState::Shutdown
+            && matches!(
+                self.wait_code(),
+                Some(WaitCode::NodeNotTaken | WaitCode::NoReadyNode)
+            )
+    }
+
+    /// Returns the desired state that the task's node receives. It never moves backwards.
+    pub fn requested_state(&self) -> DesiredState {
+        match self.is_disconnected() {
+            true => DesiredState::Running,
+            false => self.desired,
+        }
+    }
+
+    /// Returns whether the task should run, and any outage of its node is still being waited out. Other nodes then keep their
+    /// connections to it.
+    pub(crate) fn is_expected_to_run(&self) -> bool {
+        self.requested_state() == DesiredState::Running && self.wait_code() != Some(WaitCode::NoReadyNode)
+    }
+
+    pub(crate) fn wait_code(&self) -> Option<WaitCode> {
+        self.wait.as_ref().map(|wait| wait.code)
     }
 
     /// Returns whether the task was never sent to a node.

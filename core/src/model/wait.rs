@@ -19,7 +19,7 @@ pub struct Wait {
 pub enum WaitCode {
     /// The scheduler has not processed the task yet.
     Unscheduled,
-    /// No node is ready and active.
+    /// No node is ready and active. For an assigned task: its node is down, and its connections are closed.
     NoReadyNode,
     /// Every ready node lacks the reserved cpu or memory.
     InsufficientResources,
@@ -31,7 +31,7 @@ pub enum WaitCode {
     MaxReplicasReached,
     /// The node that holds the task's volume cannot accept it now, or cannot find the data.
     VolumeNode,
-    /// Assigned, but not yet accepted by the node.
+    /// Assigned, but not yet accepted by the node, or not confirmed since the node went down.
     NodeNotTaken,
     /// A restart's delay has not passed.
     RestartDelay,

@@ -76,8 +76,12 @@ pub(crate) fn end_earlier_runs(draft: &mut Draft<'_>, service: &Service, slot: &
     }
 }
 
-/// The slots of a replicated job, by number. A slot is busy if one of its tasks is running, will run, or is
-/// still stopping.
+/// Returns whether the task is running, will run, is still stopping, or is on a node that has only just gone down.
+fn is_busy(view: &StoreView, task: &Task) -> bool {
+    is_live(task) || is_stopping(view, task) || task.is_expected_to_run()
+}
+
+/// The slots of a replicated job, by number. A slot is busy if one of its tasks is.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct JobSlots {
     /// Busy slots that have their task of the current run.
@@ -94,9 +98,7 @@ impl JobSlots {
     /// Returns whether no task of the job is running, will run, or is still stopping.
     pub(crate) fn is_idle(&self, view: &StoreView, service: &Service) -> bool {
         if service.spec.mode.is_global() {
-            return !view
-                .tasks_of_service(&service.id)
-                .any(|task| is_live(task) || is_stopping(view, task));
+            return !view.tasks_of_service(&service.id).any(|task| is_busy(view, task));
         }
         self.running.is_empty() && self.held.is_empty()
     }
@@ -106,7 +108,7 @@ impl JobSlots {
             *self = Self::default();
             return;
         };
-        let is_busy = tasks.iter().any(|task| is_live(task) || is_stopping(view, task));
+        let is_busy = tasks.iter().any(|task| is_busy(view, task));
         let current_run_tasks = tasks.iter().filter(|task| in_current_run(service, task));
         let is_taken = state_of(view, current_run_tasks) != SlotState::Vacant;
         let is_kept = tasks.iter().any(|task| task.desired != DesiredState::Remove);

@@ -5,12 +5,12 @@
 //!
 //! - If the live task exits, the restart policy may create the next one, which is held until its delay has
 //!   passed.
-//! - If its node is lost, the next task is held until the old one has stopped. Moves off drained nodes are
-//!   rate-limited by `drain`.
+//! - If it is evicted, the next task is held until it has stopped. `drain` rate-limits moves off drained nodes, and
+//!   `adoption` handles nodes that are down.
 //! - A held task with nothing left to wait for is promoted to desired state `running`.
 
 use super::{
-    drain,
+    adoption, drain,
     eviction::{Eviction, eviction_reason},
     global, job, sharing, standalone,
     tasks::{
@@ -36,7 +36,7 @@ use std::{sync::Arc, time::Duration};
 
 /// Interval for checking conditions whose changes do not wake this slot, such as whether another service's task
 /// has released a static address.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a slot after reconciliation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +85,9 @@ pub(crate) fn reconcile(
     // Record the volumes' location before the task can be evicted.
     volumes::record_location(draft, service, slot);
     job::end_earlier_runs(draft, service, slot);
-    let tasks = job::current_run_tasks(draft.view(), service, slot);
     let mut waits = SlotWaits::default();
+    waits.wake_at(adoption::reconcile(draft, service, slot));
+    let tasks = job::current_run_tasks(draft.view(), service, slot);
     if let Some(current) = current_task(service, &tasks) {
         for other in tasks.iter().filter(|task| is_live(task) && task.id != current.id) {
             if !keeps_running(draft, service, (other, current), &mut waits) {
@@ -287,7 +288,10 @@ fn restart_ended(draft: &mut Draft<'_>, service: &Service, task: &Task) {
 /// Stops an evicted task and replaces it. An eviction counts as no restart attempt and adds no delay.
 pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, eviction: Eviction) {
     let policy = policy(draft.view(), task);
-    stop(draft, task, DesiredState::Shutdown, eviction.message());
+    match eviction == Eviction::NodeDown {
+        true => adoption::disconnect(draft, task),
+        false => stop(draft, task, DesiredState::Shutdown, eviction.message()),
+    }
     // A standalone container's next task reuses this one's files, so it is created only after this one has
     // finished.
     let follows = service.spec.own.is_none() && is_desired(draft.view(), service, &task.slot);
@@ -382,7 +386,8 @@ fn promote(
             next.desired = DesiredState::Running;
         }
     }
-    if task.status.state == TaskState::Ready {
+    // Once the task may start, only its node knows what it waits for.
+    if task.status.state == TaskState::Ready && task.desired == DesiredState::Ready {
         next.wait = match dependency.filter(|_| next.desired == DesiredState::Ready) {
             Some(detail) => Some(waiting::wait(&next, WaitCode::Dependency, detail, draft.now)),
             None => {

@@ -61,7 +61,8 @@ pub(crate) fn is_unplaceable(task: &Task) -> bool {
     task.is_unassigned() && owner == Some(WaitOwner::User)
 }
 
-/// Returns whether the task can be treated as stopped. This includes tasks on a node that is down.
+/// Returns whether the planner no longer waits for the task to stop. A task on a node that is down may still run, so this
+/// does not protect data.
 pub(crate) fn is_stopped(view: &StoreView, task: &Task) -> bool {
     task.status.state.is_terminal()
         || task.is_unassigned()
@@ -230,7 +231,7 @@ pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, re
         draft.delete_task(&task.id);
         return;
     }
-    if task.desired >= desired {
+    if task.requested_state() >= desired {
         return;
     }
     let mut next = task.clone();

@@ -9,6 +9,7 @@ use crate::{
     liveness::{Liveness, LivenessVerdicts, heartbeat_period},
     model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
     node_identity,
+    orchestrator::adoption,
     store::StoreView,
     upgrade,
     volumes::identity,
@@ -197,6 +198,7 @@ impl SessionInputs {
             if let Some(next) = batch.reports.get(batch.planned) {
                 batch.planned += 1;
                 used += 1;
+                adoption::confirm(draft, &batch.node, next);
                 // An ignored report is late, duplicate or for another node's task. Its sender need not know.
                 if let Ok(task) = report::apply(draft.view(), &batch.node, next, draft.now) {
                     draft.put_task(task);

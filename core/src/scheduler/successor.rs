@@ -68,12 +68,13 @@ pub(super) fn predecessor<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Ar
         .find(|old| old.id != task.id && is_live(old) && old.status.state == TaskState::Running)
 }
 
-/// Returns whether the task must get no node yet, because it would start beside an older task of its slot.
+/// Returns whether the task must get no node yet, because it would start beside an older task of its slot, or because
+/// that task is about to be adopted.
 ///
 /// A replacement is allowed to run while its predecessor's node is down. That node can return before the replacement is placed.
 pub(super) fn awaits_predecessor(view: &StoreView, task: &Task) -> bool {
     let mut slot = view.tasks_of_slot(&task.service, &task.slot);
-    slot.any(|old| is_stopping(view, old) && task.desired == DesiredState::Running)
+    slot.any(|old| is_stopping(view, old) && (task.desired == DesiredState::Running || old.is_disconnected()))
 }
 
 /// Returns whether a task that is stopping may soon free resources for `task`. Tasks in the same slot count.

@@ -24,6 +24,16 @@ pub(crate) fn is_task_held(view: &StoreView, task: &Task) -> bool {
     holding(view).any(|operation| uses(view, operation, task)) || placement::evicts(view, task)
 }
 
+/// Returns whether the task mounts data that a copy on another node has superseded.
+pub(crate) fn mounts_stale_copy(view: &StoreView, task: &Task) -> bool {
+    let node = task.node.as_ref().and_then(|id| view.node(id));
+    node.zip(view.revision(&task.revision_key()))
+        .is_some_and(|(node, revision)| {
+            let mounted = names(view, (&task.service, &task.slot), Some(&node.id), &revision.task);
+            mounted.iter().any(|name| is_stale(view, node, name))
+        })
+}
+
 /// Returns whether every task that uses the operation's volumes has stopped.
 pub fn is_quiet(view: &StoreView, operation: &VolumeOperation) -> bool {
     let mut tasks = operation

@@ -26,10 +26,10 @@ use shoal_api::{
     },
 };
 use shoal_core::{
-    dispatcher::{Position, TaskReport},
+    dispatcher::{Position, TABLES_VERSION, TaskReport},
     liveness,
     model::NodeId,
-    store::{ENTRY_VERSION, StoreView},
+    store::StoreView,
 };
 use std::{collections::VecDeque, time::Duration};
 use tokio::{
@@ -253,7 +253,7 @@ impl Session {
                 .unwrap_or_default(),
             api_version: API_VERSION,
             now: view.now().0,
-            model_version: ENTRY_VERSION,
+            model_version: TABLES_VERSION,
             history_changed: self.history_changed,
         }));
         if view.is_on_hold() {

@@ -359,6 +359,11 @@ impl<'a> Session<'a> {
             Ok(None) => return Ok(()),
             Err(malformed) => return Err(SessionOutcome::Broken(format!("assignments: {malformed}"))),
         };
+        let awaited = whole.tasks.iter().filter(|assignment| assignment.awaits_report);
+        let awaited: Vec<TaskId> = awaited.map(|assignment| assignment.task.id.clone()).collect();
+        if !awaited.is_empty() {
+            self.context.board.requeue(awaited);
+        }
         let update = convert::update(whole);
         let unmerged = match self.queued.back_mut() {
             Some((last, last_history)) => {

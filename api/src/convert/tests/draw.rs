@@ -825,6 +825,7 @@ impl ValueGen {
             hold: self.duration(),
             standalone: self.flag(),
             data: self.map(|d| DataId::mint(&mut d.ids)),
+            awaits_report: self.flag(),
         }
     }
 

@@ -586,6 +586,17 @@ fn tasks_of_a_node_that_is_down_leave_the_tables_of_all_others() {
     };
     assert_eq!(knows(&world), [true; 3]);
     world.apply(vec![node(&there, "192.0.2.2", NodeState::Down).into()]);
+    // The others keep their connections until the planner stops waiting for the node.
+    let drains = [&here, &there, &elsewhere].map(|node| world.held[node].1.endpoints[&task.id].draining);
+    assert_eq!(drains, [true, false, true]);
+    assert_eq!(world.held[&here].1.places[&task.id].names, None);
+    let wait = Some(crate::waiting::wait(
+        &task,
+        WaitCode::NoReadyNode,
+        NODE_DOWN,
+        Timestamp::ZERO,
+    ));
+    world.apply(vec![Task { wait, ..task.clone() }.into()]);
     assert_eq!(
         knows(&world),
         [false, true, false],

@@ -237,9 +237,25 @@ fn only_a_task_that_cannot_have_started_is_replaced_when_its_node_is_lost() {
         let node = live(&world, "job")[0].node.clone().unwrap();
         world.workers.get_mut(&node).unwrap().silent = true;
         pass(&mut world, 10);
+        assert_eq!(states(&world), ["running"]);
+        pass(&mut world, 30);
         assert_eq!(states(&world), [state]);
         assert_eq!(finish(&mut world, TaskState::Complete), usize::from(!has_started));
     }
+}
+
+#[test]
+fn a_run_survives_a_short_outage() {
+    let mut world = every_minute(ONE, JobSchedule::default());
+    pass(&mut world, 55);
+    let task = live(&world, "job")[0].clone();
+    for is_silent in [true, false] {
+        world.workers.get_mut(task.node.as_ref().unwrap()).unwrap().silent = is_silent;
+        pass(&mut world, 10);
+        assert_eq!(world.view().task(&task.id).unwrap().is_disconnected(), is_silent);
+    }
+    assert_eq!(finish(&mut world, TaskState::Complete), 1);
+    assert_eq!(states(&world), ["completed"]);
 }
 
 #[test]

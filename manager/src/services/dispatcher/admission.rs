@@ -12,10 +12,10 @@ use shoal_api::{
     v1::{self, ErrorCode, Hello, SessionUp, session_up::Up},
 };
 use shoal_core::{
-    dispatcher::Position,
+    dispatcher::{Position, TABLES_VERSION},
     model::{NodeDescription, NodeId, NodeState},
     node_identity,
-    store::{ENTRY_VERSION, StoreView},
+    store::StoreView,
     validate,
 };
 use tonic::{Status, Streaming};
@@ -79,7 +79,7 @@ pub(super) async fn admit(
         .filter(|_| held.epoch == local.epoch && hello.history != 0);
     let history_changed =
         local < seen || local_history.is_some_and(|local_history| local_history != hello.history);
-    let resumes = hello.resume_version == ENTRY_VERSION && local_history.is_some() && !history_changed;
+    let resumes = hello.resume_version == TABLES_VERSION && local_history.is_some() && !history_changed;
     Ok(AdmittedSession {
         description,
         resume_from: resumes.then_some(held),

@@ -73,6 +73,11 @@ impl Translation {
             .filter(|service| !service.routes.is_empty())?;
         let tasks = self.members.get(id).into_iter().flatten().filter_map(|task| {
             let member = self.member(task)?;
+            // A proxy repeats or refuses a request, which serves a visitor better than waiting for a node that is down.
+            let node = self.source.nodes.get(&member.endpoint.node);
+            if member.draining && !member.is_local && node.is_some_and(|node| node.down) {
+                return None;
+            }
             let address = backend_addresses(member.endpoint).next()?;
             Some(RoutedTask {
                 address,

@@ -101,6 +101,7 @@ fn ended(number: u32) -> TaskAssignment {
         started: None,
     };
     TaskAssignment {
+        awaits_report: false,
         depends_on: Default::default(),
         data: Default::default(),
         task: Task {
