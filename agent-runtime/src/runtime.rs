@@ -37,6 +37,7 @@ pub(crate) mod top;
 pub(crate) mod usage;
 mod volumes;
 pub(crate) mod wait;
+pub(crate) mod writers;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};

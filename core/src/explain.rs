@@ -18,7 +18,7 @@ use crate::{
         drain,
         job::{in_current_run, is_between_runs},
         slot::{SlotState, is_desired, state_of},
-        tasks::is_live,
+        tasks::{is_live, is_stopping},
     },
     scheduler::{self, Requirements, table::NodeTable},
     store::StoreView,
@@ -305,7 +305,7 @@ fn slot_reason(
             .address_exhaustion(view, task, now)
             .unwrap_or_else(quarantined)
     } else {
-        wait.detail.clone()
+        describe_predecessor(view, task).unwrap_or_else(|| wait.detail.clone())
     };
     if let Some(not_before) = task.not_before.filter(|_| wait.code == WaitCode::RestartDelay) {
         // Round to milliseconds for display.
@@ -325,6 +325,22 @@ fn slot_reason(
         detail,
     };
     Some(with_failure(reason, tasks.iter(), task))
+}
+
+/// Names the older task of the slot that this one is waiting for.
+fn describe_predecessor(view: &StoreView, task: &Task) -> Option<String> {
+    task.wait_code()
+        .filter(|code| *code == WaitCode::OldTaskStopping)?;
+    let old = view
+        .tasks_of_slot(&task.service, &task.slot)
+        .find(|old| is_stopping(view, old))?;
+    Some(match old.is_disconnected() {
+        true => format!(
+            "waits for the node of task {} to report whether that still runs",
+            old.id
+        ),
+        false => format!("the slot's old task has not stopped yet: {}", old.id),
+    })
 }
 
 /// Appends the most recent error among the earlier tasks, which is usually what the user is looking for.

@@ -18,6 +18,7 @@ mod sharing;
 pub(crate) mod unclaimed;
 pub mod usage;
 pub mod warnings;
+pub mod writers;
 
 pub(crate) use sharing::sharers;
 

@@ -11,6 +11,7 @@ use shoal_core::model::{
     NetworkMode, NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
 };
 use shoal_core::task_labels::CONTAINER_NAME_LABEL;
+use shoal_core::volumes::writers::WriterLimits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ pub struct AssignedTask {
     /// The data that the task must mount, by volume name or path.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub data: BTreeMap<String, DataId>,
+    #[serde(default)]
+    pub writer_limits: WriterLimits,
     /// Whether the task's container IDs use the legacy format. True if an earlier release received the task.
     /// Those releases did not store this field, so it defaults to true.
     #[serde(default = "stored_by_earlier_release")]

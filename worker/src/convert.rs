@@ -7,6 +7,7 @@ use crate::assignment::{AssignedTask, AssignmentUpdate, Position, TaskProgress};
 use crate::board::PostedReport;
 use shoal_core::dispatcher::{self, Assignments, TaskAssignment, TaskReport};
 use shoal_core::model::{ContainerIdFormat, TaskStatus, Timestamp, Wait, task_of_container};
+use shoal_core::volumes::writers::WriterLimits;
 
 pub(crate) fn position(position: dispatcher::Position) -> Position {
     Position {
@@ -43,6 +44,11 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         // has lost its stored assignment, whose value otherwise replaces this one.
         legacy_container_id: matches!(reported, Some((_, _, ContainerIdFormat::Legacy))),
         mac_addresses: chosen.collect(),
+        // Managers of earlier releases send no limits, but omit the name of a removed service.
+        writer_limits: match assignment.service_name.is_empty() {
+            true => WriterLimits::without_service(&assignment.spec.container),
+            false => assignment.writer_limits,
+        },
         id: task.id,
         service: task.service,
         service_name: assignment.service_name,

@@ -55,6 +55,7 @@ pub mod translate;
 mod usage;
 mod volumes;
 mod worker;
+mod writers;
 
 pub use image_gc::ImageLimits;
 pub use image_server::ImageServer;

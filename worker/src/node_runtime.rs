@@ -20,14 +20,14 @@ use crate::throttle::Throttle;
 use crate::translate;
 use futures::StreamExt;
 use shoal_agent_runtime::{
-    ContainerId, ContainerState, CreateError, ExecError, ExecOutput, ExecSpec, Exit, KillError, PauseError,
-    Runtime, Signal, StartError,
+    ContainerId, ContainerState, ContainerWrites, CreateError, ExecError, ExecOutput, ExecSpec, Exit,
+    KillError, PauseError, Runtime, Signal, StartError,
 };
 use shoal_core::error_chain;
 use shoal_core::model::{Hook, NetworkMode, TaskId, is_project_image};
 use shoal_images::image::{Digest, ImageConfig, Progress, Reference};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -481,6 +481,15 @@ impl TaskRuntime for NodeRuntime {
             (status.id, found)
         });
         Ok(found.collect())
+    }
+
+    async fn container_ids(&self) -> Result<BTreeSet<ContainerId>, Failure> {
+        let ids = self.runtime.container_ids().await;
+        ids.map(BTreeSet::from_iter).map_err(|error| to_failure(&error))
+    }
+
+    async fn writes(&self, id: &ContainerId) -> Result<ContainerWrites, Failure> {
+        self.runtime.writes(id).await.map_err(|error| to_failure(&error))
     }
 
     async fn logged(&self) -> Vec<ContainerId> {

@@ -9,10 +9,10 @@ use crate::hooks::HookResult;
 use crate::host_paths::MountWait;
 use crate::payloads::PayloadError;
 use crate::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
-use shoal_agent_runtime::{ContainerId, Exit, Signal};
+use shoal_agent_runtime::{ContainerId, ContainerWrites, Exit, Signal};
 use shoal_core::model::{Hook, TaskId};
 use shoal_images::image::Progress;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::PathBuf;
 
@@ -76,6 +76,10 @@ pub trait TaskRuntime: Send + Sync + 'static {
     /// Removes a layer and its anonymous volumes, unless a container still uses it.
     fn remove_layer(&self, layer: &ContainerId) -> impl Future<Output = ()> + Send;
     fn list(&self) -> impl Future<Output = Result<Vec<(ContainerId, ExistingContainer)>, Failure>> + Send;
+    /// Returns the IDs of all containers, which is much cheaper than `list`.
+    fn container_ids(&self) -> impl Future<Output = Result<BTreeSet<ContainerId>, Failure>> + Send;
+    /// Returns the data that a container can write to, which is none once its last process has exited.
+    fn writes(&self, id: &ContainerId) -> impl Future<Output = Result<ContainerWrites, Failure>> + Send;
     /// Returns the containers that have logs on this node.
     fn logged(&self) -> impl Future<Output = Vec<ContainerId>> + Send;
     /// Returns the sizes in bytes of the logs of removed containers.

@@ -121,6 +121,7 @@ impl<R: TaskRuntime> Supervisor<R> {
                 ports: config.ports,
                 clients: config.clients,
                 pauses: config.pauses,
+                writers: Arc::default(),
             },
             set: config.stored.set,
             reports: config.stored.reports,
@@ -138,6 +139,7 @@ impl<R: TaskRuntime> Supervisor<R> {
 
     /// Resumes the tasks on disk, then applies updates until the last sender is dropped.
     pub(crate) async fn run(mut self, mut messages: mpsc::Receiver<SupervisorMessage>) {
+        self.shared.writers.update(&self.set, self.set.tasks.keys());
         self.retire_unassigned().await;
         self.reconcile(None).await;
         crash::reached("worker.open.4-taken-up");
@@ -185,6 +187,9 @@ impl<R: TaskRuntime> Supervisor<R> {
         }
         crash::reached("worker.assign.2-on-disk");
         staging::commit(&mut self.set, next, &touched);
+        self.shared
+            .writers
+            .update(&self.set, touched.put.iter().chain(&touched.removed));
         self.shared.network.update(self.set.at, &tables).await;
         crash::reached("worker.tables.1-in-force");
         if full {

@@ -44,6 +44,7 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// - `Attaching`, `Withdrawing` and `Detaching` apply only to tasks with their own network interfaces.
 /// - `Deferred` precedes `Creating` for a task with plugin volumes that may not start yet.
+/// - `AwaitingWriters` precedes `Checking` for a task with writable data.
 /// - `PostStart` and `PreStop` apply only to tasks with such hooks.
 /// - A failure to fetch, create or attach waits in `Refused` until the restart delay has passed.
 /// - If no manager is reachable, the worker restarts the task itself: `Gone` returns to `Fetching` with the
@@ -63,6 +64,9 @@ enum Phase {
     /// that retries are not faster than the delay.
     Refused(Failure),
     Ready,
+    AwaitingWriters {
+        retry_at: Option<Instant>,
+    },
     Checking,
     Starting,
     /// The process is running, and so are its `post_start` hooks.
@@ -218,7 +222,9 @@ impl TaskMachine {
                 health.into_iter().chain(self.attach_retry_at).min()
             }
             Phase::PreStop { kill_at } | Phase::Stopping { kill_at, .. } => Some(*kill_at),
-            Phase::Attaching { retry_at } | Phase::Removing { retry_at, .. } => *retry_at,
+            Phase::Attaching { retry_at }
+            | Phase::AwaitingWriters { retry_at }
+            | Phase::Removing { retry_at, .. } => *retry_at,
             Phase::Gone => self.in_place.due(),
             Phase::Waiting
             | Phase::Fetching
@@ -243,6 +249,7 @@ impl TaskMachine {
             Input::Inspected(image) => self.inspected(image, now),
             Input::Created(result) => self.created(result, now),
             Input::Attached(result) => self.attached(result, now),
+            Input::WritersChecked(result) => self.writers_checked(result, now),
             Input::PortsChecked(result) => self.ports_checked(result, now),
             Input::Started(result) => self.started(result, now),
             Input::HooksFinished(result) => self.hooks_finished(result, now),
@@ -283,7 +290,12 @@ impl TaskMachine {
         match self.phase {
             Phase::Ready => self.leave_ready(now),
             Phase::Deferred => self.create(now),
-            Phase::Waiting | Phase::Refused(_) | Phase::Attaching { retry_at: Some(_) } if self.should_stop() => {
+            Phase::Waiting
+            | Phase::Refused(_)
+            | Phase::Attaching { retry_at: Some(_) }
+            | Phase::AwaitingWriters { .. }
+                if self.should_stop() =>
+            {
                 self.end(TaskOutcome::shutdown(None), now);
             }
             Phase::Fetching if self.should_stop() => {
@@ -316,6 +328,7 @@ impl TaskMachine {
             // Nothing to do now. If a step is running, its result handler checks the desired state.
             | Phase::Creating
             | Phase::Attaching { .. }
+            | Phase::AwaitingWriters { .. }
             | Phase::Checking
             | Phase::Starting
             | Phase::PostStart
@@ -365,12 +378,14 @@ impl TaskMachine {
                 self.out.push(Output::Do(Step::Remove));
             }
             Phase::Attaching { retry_at: Some(at) } if at <= now => self.attach(),
+            Phase::AwaitingWriters { retry_at: Some(at) } if at <= now => self.check_writers(),
             Phase::Gone if self.in_place.take_due(now) => self.restart(now),
             Phase::Waiting
             | Phase::Deferred
             | Phase::Fetching
             | Phase::Creating
             | Phase::Attaching { .. }
+            | Phase::AwaitingWriters { .. }
             | Phase::Checking
             | Phase::Starting
             | Phase::PostStart

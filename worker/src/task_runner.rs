@@ -24,6 +24,7 @@ use crate::task::{
     AttachFailure, Connectivity, Failure, ImageFacts, Input, Origin, Output, Report, Step, TaskMachine,
     awaits_client,
 };
+use crate::writers::WriterGate;
 use shoal_agent_runtime::{ContainerId, Exit, ExitReason};
 use shoal_core::error_chain;
 use shoal_core::model::{DesiredState, TaskId, WallTime};
@@ -45,6 +46,7 @@ pub(crate) struct RunnerContext<R> {
     pub(crate) ports: watch::Receiver<PortConflicts>,
     pub(crate) clients: Arc<AttachedClients>,
     pub(crate) pauses: Arc<PausedContainers>,
+    pub(crate) writers: Arc<WriterGate>,
 }
 
 impl<R> Clone for RunnerContext<R> {
@@ -58,6 +60,7 @@ impl<R> Clone for RunnerContext<R> {
             ports: self.ports.clone(),
             clients: Arc::clone(&self.clients),
             pauses: Arc::clone(&self.pauses),
+            writers: Arc::clone(&self.writers),
         }
     }
 }
@@ -354,6 +357,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
         self.events.step(&step, &self.container);
         let runtime = Arc::clone(&self.shared.runtime);
         let network = Arc::clone(&self.shared.network);
+        let writers = Arc::clone(&self.shared.writers);
         let updates = self.updates.clone();
         let (task, id) = (Arc::clone(&self.task), self.container.clone());
         let attempt = self.machine.attempt();
@@ -362,6 +366,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
             let context = StepContext {
                 runtime: &*runtime,
                 network: &network,
+                writers: &writers,
                 updates: &updates,
             };
             execute(context, step, &task, &id, attempt).await
@@ -376,6 +381,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
 struct StepContext<'a, R> {
     runtime: &'a R,
     network: &'a NetworkHub,
+    writers: &'a WriterGate,
     /// Channel for progress updates before the step completes.
     updates: &'a mpsc::Sender<Input>,
 }
@@ -394,6 +400,7 @@ async fn execute<R: TaskRuntime>(
     let StepContext {
         runtime,
         network,
+        writers,
         updates,
     } = context;
     let input = match step {
@@ -402,6 +409,7 @@ async fn execute<R: TaskRuntime>(
         Step::Inspect => Input::Inspected(runtime.inspect(task).await),
         Step::Create => Input::Created(runtime.create(id, task, attempt).await),
         Step::Attach => Input::Attached(attach(runtime, network, task, id).await),
+        Step::CheckWriters => Input::WritersChecked(writers.admit(runtime, task, id).await),
         Step::CheckPorts => Input::PortsChecked(runtime.check_ports(task).await),
         Step::Start => Input::Started(runtime.start(id).await),
         Step::Probe(plan) => Input::Probed(match &task.spec.container.probe {
@@ -459,6 +467,7 @@ fn crash_point_before(step: &Step) -> Option<&'static str> {
         Step::Remove => Some("worker.remove.1-begun"),
         Step::CheckImage
         | Step::Inspect
+        | Step::CheckWriters
         | Step::CheckPorts
         | Step::Watch
         | Step::Limit
@@ -483,6 +492,7 @@ fn crash_point_after(step: &Step) -> Option<&'static str> {
         Step::Remove => Some("worker.remove.2-done"),
         Step::CheckImage
         | Step::Inspect
+        | Step::CheckWriters
         | Step::Limit
         | Step::Probe(_)
         | Step::Hooks(_)

@@ -29,6 +29,7 @@ pub(crate) fn assigned(number: u32) -> AssignedTask {
         network_container: None,
         own: false,
         data: Default::default(),
+        writer_limits: Default::default(),
         depends_on: Default::default(),
         legacy_container_id: false,
         hold: Duration::ZERO,

@@ -3,10 +3,11 @@
 //! Assignments are split into parts that each fit in one message. The worker reassembles them and applies
 //! them only after the last part.
 
-use super::{Malformed, decode};
+use super::{Malformed, codecs::OmitDefault, decode};
 use crate::{limits, v1};
 use prost::Message;
 use shoal_core::dispatcher::{Assignments, Position, TablesDiff, TaskAssignment, TaskReport};
+use shoal_core::volumes::writers::WriterLimits;
 use std::mem;
 
 /// Maximum number of parts of one assignment. Ample for 100,000 tasks in full batches.
@@ -26,6 +27,13 @@ wire_struct!(TaskAssignment <=> v1::TaskAssignment {
     depends_on,
     data,
     awaits_report,
+    writer_limits with OmitDefault,
+});
+
+wire_struct!(WriterLimits <=> v1::WriterLimits {
+    undeclared,
+    is_single,
+    stops_first,
 });
 
 wire_struct!(TaskReport <=> v1::TaskReport {

@@ -17,7 +17,7 @@ use crate::{
     rejection::{Rejection, RejectionCode},
     store::StoreView,
     templates::{self, TemplateContext},
-    volumes::identity,
+    volumes::{identity, writers::WriterLimits},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -83,6 +83,7 @@ pub struct TaskAssignment {
     pub data: BTreeMap<String, DataId>,
     /// Whether the node must report the task even if its status is unchanged, so that the managers can adopt it.
     pub awaits_report: bool,
+    pub writer_limits: WriterLimits,
 }
 
 /// Returns whether the task is assigned and must therefore be sent to its node.
@@ -131,6 +132,7 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
             ..task.clone()
         },
         awaits_report: task.is_disconnected(),
+        writer_limits: WriterLimits::of(view, service.map(AsRef::as_ref), task),
         service_name: service.map_or_else(String::new, |service| service.spec.name.clone()),
         stack_name: stack.map_or_else(String::new, |stack| stack.spec.name.clone()),
         spec,

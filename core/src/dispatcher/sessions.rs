@@ -24,6 +24,7 @@ use crate::{
     },
     store::{Event, StoreView},
     task_labels::container_name,
+    volumes::writers::{self, WriterLimits},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,18 +59,20 @@ struct SentTask {
     standalone: Option<(String, LiveLimits)>,
     /// The service's `container_name`, which can also change without a new task.
     container_name: Option<String>,
+    writer_limits: WriterLimits,
 }
 
 impl SentTask {
     fn of(view: &StoreView, task: &Task) -> Self {
-        Self::of_service(view.service(&task.service).map(AsRef::as_ref), task)
+        Self::of_service(view, view.service(&task.service).map(AsRef::as_ref), task)
     }
 
-    fn of_service(service: Option<&Service>, task: &Task) -> Self {
+    fn of_service(view: &StoreView, service: Option<&Service>, task: &Task) -> Self {
         let spec = service.map(|service| &service.spec);
         let container = spec.filter(|spec| spec.own.is_some());
         Self {
             container_name: spec.and_then(container_name).cloned(),
+            writer_limits: WriterLimits::of(view, service, task),
             desired: task.desired,
             is_disconnected: task.is_disconnected(),
             not_before: task.not_before,
@@ -132,7 +135,7 @@ impl Sessions {
         let ids = current.chain(batch.tasks().map(|(id, _)| id));
         let earlier = ids.filter_map(|id| batch.task(view, id));
         for task in earlier.filter(|task| task.node.as_ref() == Some(node) && is_assigned(task)) {
-            let sent = SentTask::of_service(batch.service(view, &task.service), task);
+            let sent = SentTask::of_service(view, batch.service(view, &task.service), task);
             if session.sent.insert(task.id.clone(), sent).is_none() {
                 session.tracker.add(view, node, task);
             }
@@ -183,6 +186,7 @@ impl Sessions {
         let mut changes = TaskChanges::new(view, batch);
         self.mark_tasks(view, batch, &mut changes, &mut touched);
         self.mark_services(view, batch, &mut touched);
+        self.mark_writers(view, batch, &mut touched);
         self.mark_networks(view, batch, &mut touched);
         self.mark_nodes(view, batch, &mut touched);
         if batch.pools_changed {
@@ -342,6 +346,37 @@ impl Sessions {
             let affects_endpoints = was != is || ports_were != ports_are;
             for task in view.tasks_of_service(id).filter(|_| affects_endpoints) {
                 self.mark_endpoint(view, batch, task, touched);
+            }
+        }
+    }
+
+    /// Records in `touched` the tasks whose `WriterLimits` may have changed.
+    fn mark_writers(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
+        let (mut services, mut stacks) = (BTreeSet::new(), BTreeSet::new());
+        for (id, before) in batch.services() {
+            let after = view.service(id).map(AsRef::as_ref);
+            let mut revisions = view.revisions_of_service(id);
+            if writers::affects_limits([before, after])
+                && revisions.any(|revision| writers::writes(&revision.task.container))
+            {
+                services.insert(id);
+                stacks.extend(after.and_then(|service| service.stack.as_ref()));
+            }
+        }
+        // The same deploy may have dropped a service without replicas from the file, which leaves that service unchanged.
+        let others = stacks.into_iter().flat_map(|stack| view.services_of_stack(stack));
+        services.extend(
+            others
+                .filter(|other| writers::is_scaled_to_zero(other))
+                .map(|other| &other.id),
+        );
+        for task in services.into_iter().flat_map(|id| view.tasks_of_service(id)) {
+            if let Some(node) = task.node.as_ref().filter(|node| self.is_open(node)) {
+                touched
+                    .entry(node.clone())
+                    .or_default()
+                    .tasks
+                    .insert(task.id.clone());
             }
         }
     }

@@ -37,7 +37,7 @@ pub enum WaitCode {
     RestartDelay,
     /// Another service must have started, be healthy or have completed first.
     Dependency,
-    /// The slot's old task must stop first.
+    /// The slot's old task, or another writer of the task's data, must stop first.
     OldTaskStopping,
     /// Running, not yet healthy.
     Unhealthy,

@@ -12,7 +12,7 @@ use crate::{
     model::{Availability, NODE_DOWN, Slot, Task},
     node_health,
     store::{StoreView, held_by_task},
-    volumes::holds,
+    volumes::{holds, writers},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +26,7 @@ pub(crate) enum Eviction {
     AddressClaimed,
     PathMissing,
     VolumeHeld,
+    DataReassigned,
 }
 
 impl Eviction {
@@ -46,6 +47,7 @@ impl Eviction {
             }
             Self::PathMissing => "its node lacks a bound path that another node has",
             Self::VolumeHeld => "its volume is being backed up, restored or moved",
+            Self::DataReassigned => "its data has been given to another service",
             Self::AddressClaimed => "its address is reserved for a task of another service",
         }
     }
@@ -53,6 +55,14 @@ impl Eviction {
 
 /// Returns why the task must leave its node, or `None` if it may stay.
 pub(crate) fn eviction_reason(view: &StoreView, task: &Task) -> Option<Eviction> {
+    match placement_eviction(view, task) {
+        Some(eviction) if !eviction.is_planned() => Some(eviction),
+        _ if writers::blocks_new_owner(view, task) => Some(Eviction::DataReassigned),
+        planned => planned,
+    }
+}
+
+fn placement_eviction(view: &StoreView, task: &Task) -> Option<Eviction> {
     task.node.as_ref()?;
     let service = view.service(&task.service);
     // A standalone container stays with its files even if the node is down or drained, as in Swarm.

@@ -298,11 +298,16 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
     // Replace the task regardless of the restart policy if this is a move rather than a restart: a planned
     // move, an operation on its volume, or a task that never ran. A job's task would repeat its work.
     let is_move = eviction == Eviction::PathMissing
-        || (eviction == Eviction::VolumeHeld && !service.spec.mode.is_job())
+        || (matches!(eviction, Eviction::VolumeHeld | Eviction::DataReassigned)
+            && !service.spec.mode.is_job())
         || job::is_unstarted(service, task)
         || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {
-        let inherited = inherited_on_move(draft.view(), service, task);
+        // The task's own revision would mount reassigned data again.
+        let inherited = match eviction == Eviction::DataReassigned {
+            true => InheritedState::default(),
+            false => inherited_on_move(draft.view(), service, task),
+        };
         create(draft, service, &task.slot, inherited);
     }
 }

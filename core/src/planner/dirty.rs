@@ -13,6 +13,7 @@ use crate::{
     orchestrator::{census::Census, global, sharing, slot, tasks::is_live},
     scheduler::Scheduler,
     store::{AddressHolder, Event, EventKind, Object, StoreView, held_by_task},
+    volumes::writers,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -422,28 +423,7 @@ impl DirtySet {
         let Some(task) = sides[1].or(sides[0]) else {
             return;
         };
-        if !self.awaiting.is_empty()
-            && dependencies::affects_dependents(sides[0], sides[1])
-            && let Some(service) = view.service(&task.service)
-        {
-            self.dependencies
-                .extend(self.awaiting.waiting_for(&service.spec.name).cloned());
-        }
-        if !self.recovering.is_empty()
-            && let Some(service) = view.service(&task.service)
-        {
-            self.wake_recovering(&service.spec.name);
-        }
-        if let Some(waiting) = self.pending_removals.get(&task.service) {
-            self.removals.extend(waiting.iter().cloned());
-        }
-        let joinable = |side: Option<&Task>| side.and_then(sharing::joinable_container).map(str::to_owned);
-        if !self.sharers.is_empty()
-            && joinable(sides[0]) != joinable(sides[1])
-            && let Some(service) = view.service(&task.service)
-        {
-            self.sweep_sharers(service, sides.map(joinable).into_iter().flatten());
-        }
+        self.wake_other_services(view, task, sides);
         // After the scheduler placed a task, recheck its slot only if something may be waiting for the
         // placement: an update, a drain or an older task of the slot. The node itself is known to be
         // eligible.
@@ -478,6 +458,36 @@ impl DirtySet {
             if service.is_none_or(|service| service.revision != task.revision) {
                 self.revisions.insert(task.service.clone());
             }
+        }
+    }
+
+    /// Marks the other services that a change of the task affects. `sides` is the task before and after.
+    fn wake_other_services(&mut self, view: &StoreView, task: &Task, sides: [Option<&Task>; 2]) {
+        if !self.awaiting.is_empty()
+            && dependencies::affects_dependents(sides[0], sides[1])
+            && let Some(service) = view.service(&task.service)
+        {
+            self.dependencies
+                .extend(self.awaiting.waiting_for(&service.spec.name).cloned());
+        }
+        if !self.recovering.is_empty()
+            && let Some(service) = view.service(&task.service)
+        {
+            self.wake_recovering(&service.spec.name);
+        }
+        if let Some(waiting) = self.pending_removals.get(&task.service) {
+            self.removals.extend(waiting.iter().cloned());
+        }
+        let joinable = |side: Option<&Task>| side.and_then(sharing::joinable_container).map(str::to_owned);
+        if !self.sharers.is_empty()
+            && joinable(sides[0]) != joinable(sides[1])
+            && let Some(service) = view.service(&task.service)
+        {
+            self.sweep_sharers(service, sides.map(joinable).into_iter().flatten());
+        }
+        let [before, after] = sides.map(|side| side.and_then(writers::blockage));
+        if before != after {
+            self.nodes.extend(task.node.clone());
         }
     }
 

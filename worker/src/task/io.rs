@@ -27,6 +27,8 @@ pub enum Input {
     AwaitingData(Option<String>),
     Fetched(Result<ImageFacts, Failure>),
     Inspected(ImageFacts),
+    /// The container may start, or the reason why another writer of its data keeps it waiting.
+    WritersChecked(Result<(), String>),
     PortsChecked(Result<(), Failure>),
     Created(Result<(), Failure>),
     Attached(Result<(), AttachFailure>),
@@ -83,6 +85,8 @@ pub enum Step {
     Create,
     /// Create the container's interfaces and DNS names in the task's networks.
     Attach,
+    /// Check that no undeclared writer of the task's data is running.
+    CheckWriters,
     /// Check that the published ports are free.
     CheckPorts,
     Start,

@@ -1,14 +1,18 @@
-//! The state machine from `accepted` to the start: image, container, network, ports and process.
+//! The state machine from `accepted` to the start: image, container, network, other writers, ports and process.
 //!
 //! The desired state is checked between steps.
 
 use super::outcome::TaskOutcome;
 use super::{AttachFailure, Failure, ImageFacts, Output, Phase, StartedProcess, Step, TaskMachine};
 use shoal_core::model::{DesiredState, TaskState, WaitCode};
+use shoal_core::volumes::writers;
 use std::time::{Duration, Instant};
 
 /// Delay before retrying when the network is not ready. `shoal-net` restarts within a second.
 const ATTACH_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Interval at which a task checks whether another writer of its data has exited. It adds to the downtime of a handover.
+const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl TaskMachine {
     pub(super) fn begin(&mut self, now: Instant) {
@@ -156,9 +160,36 @@ impl TaskMachine {
         self.restart_delay_until = self.restart_delay_until.filter(|until| *until > now);
         let held = self.restart_delay_until.is_some();
         if self.desired == DesiredState::Running && !held && !self.awaits_client(now) {
-            self.phase = Phase::Checking;
-            self.out.push(Output::Do(Step::CheckPorts));
+            match writers::writes(&self.task.spec.container) {
+                true => self.check_writers(),
+                false => self.check_ports(),
+            }
         }
+    }
+
+    pub(super) fn check_writers(&mut self) {
+        self.phase = Phase::AwaitingWriters { retry_at: None };
+        self.out.push(Output::Do(Step::CheckWriters));
+    }
+
+    pub(super) fn writers_checked(&mut self, result: Result<(), String>, now: Instant) {
+        if !matches!(self.phase, Phase::AwaitingWriters { .. }) {
+            return;
+        }
+        let Err(reason) = result else {
+            return self.check_ports();
+        };
+        if self.report.message != reason {
+            self.set_status(TaskState::Ready, &reason, Some(WaitCode::OldTaskStopping));
+        }
+        self.phase = Phase::AwaitingWriters {
+            retry_at: Some(now + WRITER_POLL_INTERVAL),
+        };
+    }
+
+    fn check_ports(&mut self) {
+        self.phase = Phase::Checking;
+        self.out.push(Output::Do(Step::CheckPorts));
     }
 
     pub(super) fn ports_checked(&mut self, result: Result<(), Failure>, now: Instant) {

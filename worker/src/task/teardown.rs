@@ -34,6 +34,7 @@ impl TaskMachine {
             | Phase::Attaching { .. }
             | Phase::Refused(_)
             | Phase::Ready
+            | Phase::AwaitingWriters { .. }
             | Phase::Checking
             | Phase::Starting
             | Phase::Detaching

@@ -826,6 +826,11 @@ impl ValueGen {
             standalone: self.flag(),
             data: self.map(|d| DataId::mint(&mut d.ids)),
             awaits_report: self.flag(),
+            writer_limits: shoal_core::volumes::writers::WriterLimits {
+                undeclared: self.list(Self::text).into_iter().collect(),
+                is_single: self.flag(),
+                stops_first: self.flag(),
+            },
         }
     }
 

@@ -102,6 +102,7 @@ fn ended(number: u32) -> TaskAssignment {
     };
     TaskAssignment {
         awaits_report: false,
+        writer_limits: Default::default(),
         depends_on: Default::default(),
         data: Default::default(),
         task: Task {
