@@ -32,6 +32,7 @@ mod replicas;
 mod route_conflicts;
 mod route_warnings;
 mod routing;
+pub(crate) mod second_writers;
 mod service;
 mod service_run;
 mod stack;
@@ -427,6 +428,7 @@ pub fn plan(
     crate::upgrade::check_limits(view, &changes)?;
     hook::check_references(view, &after)?;
     affinity_conflicts::check(view, &after, &changes)?;
+    second_writers::check(view, &after, request, &changes)?;
     if changes.len() > MAX_CHANGES {
         return Err(Rejection::new(
             RejectionCode::TooLarge,

@@ -21,6 +21,7 @@ use crate::{
         slot::{current_task, has_failed, is_desired, is_updating},
         tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
     },
+    request::second_writers,
     rollback,
     store::StoreView,
 };
@@ -220,6 +221,7 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
     let number = service
         .previous_revision
         .ok_or("there is no revision to roll back to")?;
+    second_writers::check_rollback(draft.view(), service, number).map_err(|rejection| rejection.message)?;
     let status = UpdateStatus {
         state: UpdateState::RollingBack,
         message,

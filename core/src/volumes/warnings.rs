@@ -7,6 +7,7 @@ mod mounts;
 mod policies;
 mod split;
 
+pub(crate) use mounts::is_system;
 pub use mounts::is_system_folder;
 pub use policies::{UNKNOWN_VOLUME, of_driver, of_store, of_volume_policy};
 

@@ -116,7 +116,7 @@ pub(super) fn external_driver(driver: &VolumeDriver) -> Option<String> {
 }
 
 /// Recognises sockets by name too, because a node substitutes its own for a missing `docker.sock`.
-fn is_system(path: &str) -> bool {
+pub(crate) fn is_system(path: &str) -> bool {
     let path = Path::new(path);
     is_system_folder(path) || path.extension().is_some_and(|it| it == "sock")
 }
