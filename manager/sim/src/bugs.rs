@@ -67,6 +67,8 @@ planted! {
     "same-spec-rolled-out" => SameSpecRolledOut,
     "change-not-listed" => ChangeNotListed,
     "finalized-early" => FinalizedEarly,
+    "writer-not-awaited" => WriterNotAwaited,
+    "silent-task-stopped" => SilentTaskStopped,
 }
 
 impl PlantedBug {
@@ -111,6 +113,8 @@ impl PlantedBug {
             | Self::SameSpecRolledOut
             | Self::ChangeNotListed
             | Self::FinalizedEarly
+            | Self::WriterNotAwaited
+            | Self::SilentTaskStopped
             | Self::MembersForgotten => return None,
         })
     }

@@ -29,6 +29,7 @@ pub(super) struct History {
     /// Indexes of the stale entries that the simulator injected into the log. Only these may be dropped.
     pub(super) injected: BTreeSet<u64>,
     acknowledged: BTreeSet<RequestId>,
+    survivors: promises::restarts::Survivors,
 }
 
 impl History {
@@ -133,6 +134,9 @@ impl History {
         for node in &nodes {
             check_node(view, node)?;
         }
+        if !new.is_empty() {
+            self.survivors.check(&self.view, view, &new)?;
+        }
         addresses::check(view, &new)
     }
 }
@@ -165,7 +169,7 @@ fn check_task(old: &Task, new: &Task) -> Result<(), String> {
     if old.status.state.is_terminal() && after != before {
         return Err(format!("task {id} had ended as {before:?} and became {after:?}"));
     }
-    if new.desired < old.desired && old.desired != shoal_core::model::DesiredState::Ready {
+    if new.requested_state() < old.requested_state() {
         return Err(format!(
             "task {id} went back from desired state {:?} to {:?}",
             old.desired, new.desired

@@ -24,6 +24,8 @@ pub(super) struct Network {
     pub(super) loss: u32,
     pub(super) duplicate: u32,
     pub(super) late: u32,
+    /// The additional latency between users and members, in each direction.
+    pub(super) client_latency: u64,
     /// The arrival time of each stream's last message, which later messages must not overtake.
     streams: BTreeMap<(Endpoint, Endpoint), u64>,
 }
@@ -64,6 +66,8 @@ impl Network {
             counters.fault(Fault::MessageLost);
             return Vec::new();
         }
+        let is_client = link.0 == Endpoint::Client || link.1 == Endpoint::Client;
+        let now = now + if is_client { self.client_latency } else { 0 };
         let mut times = vec![now + latency(rng)];
         if rng.chance(self.late) {
             counters.fault(Fault::MessageLate);

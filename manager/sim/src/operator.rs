@@ -1,13 +1,13 @@
 //! A simulated administrator who runs two stacks with all scheduling features, and the leader's background work for them.
 //!
-//! Each stack keeps its structure for a whole run, and deploys differ in their release. Rollbacks, canaries and volume
-//! operations therefore meet each other within the few dozen requests of a run.
+//! Each stack keeps its structure for a whole run, and deploys differ in their release and in the writers of a volume.
+//! Rollbacks, canaries and volume operations therefore meet each other within the few dozen requests of a run.
 
 mod project;
 mod runner;
 mod volumes;
 
-pub(super) use project::{BAD_IMAGE, DURATION_VARIABLE, STACK_PREFIX};
+pub(super) use project::{BAD_IMAGE, DURATION_VARIABLE, RENAMED_SUFFIX, STACK_PREFIX};
 pub(super) use runner::{DiskAction, VolumeRunner};
 
 use crate::{administrator::OPERATOR_NAME, rng::Rng};

@@ -5,6 +5,8 @@
 
 pub(super) mod placement;
 pub(super) mod plan;
+pub(super) mod restarts;
+pub(super) mod writers;
 
 use crate::{
     operator::STACK_PREFIX,

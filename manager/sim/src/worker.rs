@@ -19,7 +19,7 @@ use shoal_core::{
     dispatcher::{Assignments, NetworkTables, Position, TablesDiff, TaskAssignment, TaskReport},
     model::{
         Bytes, CpuNanos, DesiredState, Labels, NodeDescription, NodeEncryption, NodeId, Platform, PublicKey,
-        Resources, TaskId,
+        Resources, TaskId, TaskState,
     },
 };
 use std::{
@@ -59,6 +59,12 @@ pub(super) struct Worker {
     pub(super) accepts_stale: bool,
     /// A planted bug: the network tables of stale assignments are accepted.
     pub(super) accepts_stale_tables: bool,
+    /// A planted bug: tasks start regardless of other writers.
+    pub(super) ignores_writers: bool,
+    /// Until this time, the machine's processes are frozen and its messages wait.
+    pub(super) frozen_until: u64,
+    /// Until this time, each step of a task waits for a slow disk.
+    pub(super) slow_until: u64,
     /// Whether tasks fail at random.
     pub(super) fails_tasks: bool,
 }
@@ -146,6 +152,9 @@ impl Worker {
             next_heartbeat: 0,
             accepts_stale: false,
             accepts_stale_tables: false,
+            ignores_writers: false,
+            frozen_until: 0,
+            slow_until: 0,
             fails_tasks: true,
         }
     }
@@ -332,8 +341,8 @@ impl Worker {
                     "task {id} was asked to run again after it was asked to stop"
                 ));
             }
-            held.desired = desired;
-            held.hold_until = hold_until;
+            held.update(assignment, hold_until);
+            self.dirty.extend(assignment.awaits_report.then(|| id.clone()));
             return Ok(());
         }
         self.tasks
@@ -351,22 +360,43 @@ impl Worker {
     /// Advances the tasks and returns the messages that are due.
     pub(super) fn advance(&mut self, now: u64, rng: &mut Rng, counters: &mut Counters) -> Vec<WorkerMessage> {
         let connected = self.session.as_ref().is_some_and(|session| session.opened);
-        for (id, held) in &mut self.tasks {
+        let due = self
+            .tasks
+            .iter()
+            .filter(|(_, held)| held.next_move <= now && !held.state.is_terminal());
+        for id in Vec::from_iter(due.map(|(id, _)| id.clone())) {
+            let blocker = self.blocker(&id);
+            let Some(held) = self.tasks.get_mut(&id) else {
+                continue;
+            };
             let was_running = held.running_process().is_some();
-            if held.next_move <= now
-                && held.advance(
-                    now,
-                    (connected, self.fails_tasks),
-                    &mut self.disk,
-                    (rng, counters),
-                )
+            let has_new_blocker = std::mem::replace(&mut held.blocker, blocker) != held.blocker;
+            if held.advance(
+                now,
+                (connected, self.fails_tasks),
+                &mut self.disk,
+                (rng, counters),
+            ) || has_new_blocker
             {
-                self.dirty.insert(id.clone());
+                self.dirty.insert(id);
                 self.started
                     .extend(held.running_process().filter(|_| !was_running).cloned());
             }
+            if now < self.slow_until {
+                held.next_move += rng.between(0, 2000 * MS);
+            }
         }
         self.due_messages(now)
+    }
+
+    /// Returns a task whose process keeps this one from starting.
+    fn blocker(&self, id: &TaskId) -> Option<TaskId> {
+        let task = self
+            .tasks
+            .get(id)
+            .filter(|task| task.state == TaskState::Ready && !self.ignores_writers)?;
+        let (blocker, _) = self.tasks.iter().find(|(_, other)| task.must_wait_for(other))?;
+        Some(blocker.clone())
     }
 
     fn due_messages(&mut self, now: u64) -> Vec<WorkerMessage> {

@@ -7,6 +7,7 @@ mod convergence;
 mod faults;
 mod members;
 mod membership;
+mod outages;
 mod outputs;
 mod reads;
 mod trials;
@@ -168,6 +169,7 @@ impl World {
                 let mut worker = Worker::new(NodeId::mint(&mut ids), &mut rng, number);
                 worker.accepts_stale = options.bug == Some(PlantedBug::StaleAssignmentAccepted);
                 worker.accepts_stale_tables = options.bug == Some(PlantedBug::StaleTablesAccepted);
+                worker.ignores_writers = options.bug == Some(PlantedBug::WriterNotAwaited);
                 worker
             })
             .collect();

@@ -19,6 +19,9 @@ pub(super) fn corrupt(bug: PlantedBug, view: &StoreView, changes: &mut Vec<Chang
                 added.extend(retry(view, task, ids).map(Change::from));
                 None
             }
+            Change::Put(Object::Task(task)) if bug == PlantedBug::SilentTaskStopped => {
+                stop_silent_task(view, task).map(Change::from)
+            }
             Change::Put(Object::Task(task)) => misplace(bug, view, task).map(Change::from),
             Change::Put(Object::Service(service)) if bug == PlantedBug::RunTimeNotRecorded => {
                 forget_time(view, service).map(Change::from)
@@ -54,6 +57,14 @@ fn retry(view: &StoreView, task: &Task, ids: &mut IdGen) -> Option<Task> {
     (next.desired, next.status.state, next.attachments) =
         (DesiredState::Running, TaskState::Assigned, Vec::new());
     (task.run > 0 && runs_once && was_running && task.status.state.is_terminal()).then_some(next)
+}
+
+/// Requests the stop of a service's task as soon as its node is down.
+fn stop_silent_task(view: &StoreView, task: &Task) -> Option<Task> {
+    let is_job = view.service(&task.service)?.spec.mode.is_job();
+    let mut next = (task.is_disconnected() && !is_job).then(|| task.clone())?;
+    next.wait.as_mut()?.code = WaitCode::Stopping;
+    Some(next)
 }
 
 /// Sends a task with a volume to another node, or leaves one with `near` rules without a node.

@@ -18,6 +18,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 pub(crate) const STACK_PREFIX: &str = "shop";
 
+/// Ends the second name of a service that deploys rename.
+pub(crate) const RENAMED_SUFFIX: &str = "-renamed";
+
 /// The image of a release whose tasks fail at their start, for as long as faults are injected.
 pub(crate) const BAD_IMAGE: &str = "busybox:bad";
 
@@ -81,7 +84,8 @@ impl Project {
         Self { name, services }
     }
 
-    /// Returns a deploy in which each service has one of a few releases, so that earlier ones come back.
+    /// Returns a deploy in which each service has one of a few releases, so that earlier ones come back. Some
+    /// deploys rename a service that has a volume, or take the volume from it.
     pub(super) fn deploy(&self, rng: &mut Rng) -> Request {
         let image = *rng
             .pick(&["busybox:1", "busybox:2", "busybox:3", BAD_IMAGE])
@@ -91,7 +95,19 @@ impl Project {
             if rng.chance(600) {
                 image.clone_into(&mut spec.task.container.image);
             }
-            (format!("part{part}"), spec)
+            // No other service refers to the last one.
+            let mounts = &mut spec.task.container.mounts;
+            let may_change = part + 1 == self.services.len() && !mounts.is_empty();
+            let suffix = if may_change && rng.chance(400) {
+                RENAMED_SUFFIX
+            } else {
+                ""
+            };
+            if may_change && rng.chance(200) {
+                mounts.clear();
+            }
+            spec.name.push_str(suffix);
+            (format!("part{part}{suffix}"), spec)
         });
         let config = StackPayload::Own {
             spec: PayloadSpec {
@@ -108,7 +124,10 @@ impl Project {
             configs: [("settings".to_owned(), config)].into(),
             ..StackSpec::default()
         };
-        Request::DeployStack { spec, prune: true }
+        Request::DeployStack {
+            spec,
+            prune: rng.chance(800),
+        }
     }
 }
 

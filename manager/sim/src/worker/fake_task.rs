@@ -12,10 +12,14 @@ use crate::{
 use shoal_core::{
     dispatcher::{TaskAssignment, TaskReport},
     model::{
-        CONTAINER_LOST, DesiredState, RestartCondition, ServiceId, Slot, TaskId, TaskState, TaskStatus,
-        Timestamp, Wait, WaitCode, WallTime,
+        CONTAINER_LOST, DesiredState, RUN_OF, RestartCondition, ServiceId, Slot, TaskId, TaskState,
+        TaskStatus, Timestamp, Wait, WaitCode, WallTime,
     },
+    volumes::writers::{self, Writer},
 };
+
+/// The longest time that a process takes to stop.
+const MAX_STOP_TIME: u64 = 6000 * MS;
 
 #[derive(Clone, Debug)]
 pub(crate) struct FakeTask {
@@ -33,16 +37,36 @@ pub(crate) struct FakeTask {
     /// How long the process runs, if it ends by itself.
     duration: Option<u64>,
     was_lost: bool,
+    /// When the process exits, once it has received its stop signal.
+    stops_at: Option<u64>,
+    writer: Writer,
+    /// The task that keeps this one from starting, because it writes to the same volume.
+    pub(super) blocker: Option<TaskId>,
 }
 
 /// The work that a task's process does.
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
+    pub(crate) task: TaskId,
     pub(crate) service: ServiceId,
     pub(crate) slot: Slot,
     /// The number of a scheduled job's run, or 0.
     pub(crate) run: u64,
     pub(crate) restart: RestartCondition,
+    /// The volume that the process writes to, and its path in the container.
+    pub(crate) volume: Option<(String, String)>,
+    /// Whether a user started the process by hand.
+    pub(crate) is_manual: bool,
+}
+
+fn writer(assignment: &TaskAssignment) -> Writer {
+    Writer {
+        service: assignment.task.service.clone(),
+        slot: assignment.task.slot.clone(),
+        is_manual: assignment.standalone || assignment.service_labels.contains_key(RUN_OF),
+        is_stopping: assignment.task.desired >= DesiredState::Shutdown,
+        limits: assignment.writer_limits.clone(),
+    }
 }
 
 impl FakeTask {
@@ -64,13 +88,44 @@ impl FakeTask {
                 service: task.service.clone(),
                 slot: task.slot.clone(),
                 run: task.run,
+                task: task.id.clone(),
+                volume: writers::writable_mounts(container)
+                    .next()
+                    .map(|(name, mount)| (name.to_owned(), mount.target.clone())),
+                is_manual: writer(assignment).is_manual,
                 restart: assignment.spec.restart.condition,
             },
             mount: VolumeMount::of(assignment),
             is_bad_release: container.image == BAD_IMAGE,
             duration: duration.map(|milliseconds| milliseconds * MS),
             was_lost: false,
+            stops_at: None,
+            writer: writer(assignment),
+            blocker: None,
         }
+    }
+
+    pub(super) fn update(&mut self, assignment: &TaskAssignment, hold_until: u64) {
+        (self.desired, self.hold_until) = (assignment.task.desired, hold_until);
+        self.writer = writer(assignment);
+    }
+
+    /// Returns whether the task is about to start, and must wait for the other one to stop.
+    pub(super) fn must_wait_for(&self, other: &Self) -> bool {
+        let written = other
+            .running_process()
+            .and_then(|process| process.volume.as_ref());
+        (self.state, self.desired) == (TaskState::Ready, DesiredState::Running)
+            && self.process.volume.as_ref().zip(written).is_some_and(
+                |((volume, target), (other_volume, other_target))| {
+                    volume == other_volume && self.writer.conflicts_with(target, &other.writer, other_target)
+                },
+            )
+    }
+
+    /// Returns whether the process is starting or stopping.
+    pub(crate) fn is_in_transition(&self) -> bool {
+        self.state == TaskState::Starting || (self.state == TaskState::Running && self.stops_at.is_some())
     }
 
     pub(super) fn running_process(&self) -> Option<&Process> {
@@ -98,11 +153,7 @@ impl FakeTask {
             return false;
         }
         if self.desired >= DesiredState::Shutdown {
-            // Stopping takes a while.
-            if rng.chance(400) {
-                self.state = TaskState::Shutdown;
-            }
-            return true;
+            return self.stop(now, rng);
         }
         if self.current_network_wait().is_some() {
             // The simulated network problem lasts for one step. Report that it is resolved.
@@ -122,6 +173,7 @@ impl FakeTask {
             TaskState::Preparing if self.mount.as_ref().is_none_or(|mount| disk.mount(mount)) => {
                 TaskState::Ready
             }
+            TaskState::Ready if self.blocker.is_some() => TaskState::Ready,
             TaskState::Ready if self.desired == DesiredState::Running && now >= self.hold_until => {
                 self.healthy_after = now + rng.between(0, 400 * MS);
                 TaskState::Starting
@@ -135,6 +187,21 @@ impl FakeTask {
             same => same,
         };
         before != self.state
+    }
+
+    /// Sends the stop signal, or lets the process exit. A process with data, and one in five others, needs seconds for that.
+    fn stop(&mut self, now: u64, rng: &mut Rng) -> bool {
+        match self.stops_at {
+            Some(at) if now < at => return false,
+            Some(_) => self.state = TaskState::Shutdown,
+            None => {
+                let is_slow = self
+                    .running_process()
+                    .is_some_and(|process| process.volume.is_some() || rng.chance(200));
+                self.stops_at = Some(now + rng.between(0, if is_slow { MAX_STOP_TIME } else { 200 * MS }));
+            }
+        }
+        true
     }
 
     /// Returns the network problem if the task is in the state in which a real worker reports it.
@@ -161,6 +228,7 @@ impl FakeTask {
     pub(super) fn report(&self, id: &TaskId, now: u64) -> TaskReport {
         let wait = match self.state {
             TaskState::Preparing => Some(WaitCode::ImagePull),
+            TaskState::Ready if self.blocker.is_some() => Some(WaitCode::OldTaskStopping),
             TaskState::Starting if self.healthy_after.is_multiple_of(2) => Some(WaitCode::Hook),
             TaskState::Starting => Some(WaitCode::Unhealthy),
             _ => None,
@@ -189,7 +257,7 @@ impl FakeTask {
             wait: self.current_network_wait().or(wait).map(|code| Wait {
                 code,
                 since: Timestamp::ZERO,
-                detail: String::new(),
+                detail: self.blocker.as_ref().map(TaskId::to_string).unwrap_or_default(),
             }),
         }
     }

@@ -17,6 +17,7 @@ pub(super) enum Undo {
     RestartWorker(usize),
     WorkerHealth(usize),
     Network,
+    ClientLatency,
     DiskSpace(usize),
     DiskSpeed(usize),
     Speed(usize),
@@ -91,6 +92,7 @@ impl World {
             Undo::RestartWorker(worker) => self.workers[worker].running = true,
             Undo::WorkerHealth(worker) => self.workers[worker].set_condition(None),
             Undo::Network => (self.network.loss, self.network.duplicate, self.network.late) = (0, 0, 0),
+            Undo::ClientLatency => self.network.client_latency = 0,
             Undo::DiskSpace(member) => self.repair_disk(member),
             Undo::DiskSpeed(member) => self.members[member].disk.stall = 0,
             Undo::Speed(member) => self.members[member].slow_by = 0,
@@ -156,7 +158,7 @@ impl World {
         }
     }
 
-    fn stop_gracefully(&mut self, member: usize) {
+    pub(super) fn stop_gracefully(&mut self, member: usize) {
         if self.is_up(member) && !self.members[member].disk.full {
             self.counters.fault(Fault::MemberStopped);
             self.step(member, Input::Stop);

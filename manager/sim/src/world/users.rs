@@ -134,6 +134,7 @@ impl World {
             );
         } else {
             self.submit_write(member, user, operation);
+            self.interrupt_write(member);
         }
     }
 

@@ -7,6 +7,7 @@ use crate::{
     addresses::check_tables,
     counters::Fault,
     network::{Endpoint, MS},
+    promises::writers,
     worker::{ManagerMessage, Worker, WorkerMessage},
 };
 use shoal_core::model::NodeId;
@@ -16,7 +17,7 @@ impl World {
     pub(super) fn worker_turn(&mut self, index: usize) {
         let delay = self.rng.between(60 * MS, 140 * MS);
         self.schedule_after(delay, Event::WorkerTurn(index));
-        if !self.workers[index].running {
+        if !self.workers[index].running || self.now <= self.workers[index].frozen_until {
             return;
         }
         if self.workers[index].session_timed_out(self.now, self.opened_at[index]) {
@@ -34,7 +35,12 @@ impl World {
                 .executions
                 .check_start(&self.history.view, &process, &self.workers);
             self.check(result);
+            let worker = &self.workers[index];
+            if let Some(view) = worker.held.and_then(|held| self.history.at(held)) {
+                self.check(writers::check_start(view, worker, &process));
+            }
         }
+        self.interrupt_transition(index);
         self.send_to_manager(index, messages);
     }
 
@@ -132,6 +138,17 @@ impl World {
         let current = target.session.as_ref().is_some_and(|open| open.id == session);
         if !current || !target.running {
             return;
+        }
+        if self.now < target.frozen_until {
+            let until = target.frozen_until;
+            return self.schedule_at(
+                until,
+                Event::Down {
+                    worker,
+                    session,
+                    down,
+                },
+            );
         }
         let assigns = matches!(down, ManagerMessage::Assignments(_));
         match target.receive(down, self.now) {
