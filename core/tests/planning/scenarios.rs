@@ -122,6 +122,8 @@ fn first_difference(golden: &str, found: &str) -> String {
 ///      [ipv6] [no-ipv4] [internal]      in a stack: `+NAME[:OPTION,...]`
 /// rmnetwork NAME
 /// hold SERVICE.SLOT CODE    report a wait from the task's worker
+/// block SERVICE.SLOT SERVICE.SLOT    report that the second task writes to the data of the first
+/// limits NODE    print the writer limits of the worker's unfinished tasks
 /// allow-privileged true|false      takeover
 /// given    print the tasks' generic resources
 /// live [SERVICE]    print unfinished tasks
@@ -191,7 +193,9 @@ impl Script {
                 format!("{} changes\n", self.world.changes - before)
             }
             "reboot" => self.reboot(words[0]),
-            "hold" => self.hold(words[0], words[1]),
+            "hold" => self.hold(words[0], words[1], "said by its node"),
+            "block" => self.hold(words[0], "old-task-stopping", self.task(words[1]).as_str()),
+            "limits" => self.writer_limits(words[0]),
             "tasks" => self.tasks(words.first().copied()),
             "live" => self.live(words.first().copied()),
             "given" => self.generic_resources(),
@@ -443,7 +447,7 @@ impl Script {
     }
 
     /// Reports a wait from the task's worker.
-    fn hold(&mut self, task: &str, code: &str) -> String {
+    fn hold(&mut self, task: &str, code: &str, detail: &str) -> String {
         let id = self.task(task);
         let task = self.world.view().task(&id).unwrap();
         let mut report = world::task_report(id.clone(), task.status.state);
@@ -453,7 +457,7 @@ impl Script {
                 .find(|known| known.name() == code)
                 .unwrap(),
             since: Timestamp::ZERO,
-            detail: "said by its node".to_owned(),
+            detail: detail.to_owned(),
         });
         let node = task.node.clone().unwrap();
         self.world.send(&node, vec![report]);

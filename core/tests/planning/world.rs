@@ -457,7 +457,7 @@ impl World {
             let state = |task: &Task| (task.status.attempt, task.status.state);
             assert!(state(new) >= state(old), "a state went back: {old:?} -> {new:?}");
             assert!(
-                new.desired >= old.desired,
+                new.requested_state() >= old.requested_state(),
                 "desired went back: {old:?} -> {new:?}"
             );
             assert!(
@@ -550,7 +550,7 @@ fn held(object: &Object) -> Vec<IpAddr> {
 }
 
 /// Checks that waiting tasks have a wait code, and that running and finished ones have none except
-/// `PortTaken`.
+/// `PortTaken` and that of a node that is down.
 fn check_wait(task: &Task) {
     let state = task.status.state;
     let should_run = task.desired == DesiredState::Running;
@@ -562,7 +562,9 @@ fn check_wait(task: &Task) {
     }
     if state.is_terminal() || (state == TaskState::Running && !stopping) {
         let code = task.wait.as_ref().map(|wait| wait.code);
-        let reported = code.filter(|code| *code != WaitCode::PortTaken || state.is_terminal());
+        let reported = code.filter(|code| {
+            ![WaitCode::PortTaken, WaitCode::NoReadyNode].contains(code) || state.is_terminal()
+        });
         assert_eq!(reported, None, "it does not wait: {task:?}");
     }
 }
@@ -642,9 +644,11 @@ impl Worker {
 
     fn step(&mut self) -> Vec<(TaskId, TaskState)> {
         let mut reports = Vec::new();
-        for (id, assignment) in &self.tasks {
+        for (id, assignment) in &mut self.tasks {
             let state = self.states.get_mut(id).unwrap();
+            let awaits_report = std::mem::take(&mut assignment.awaits_report);
             let next = match (assignment.task.desired, *state) {
+                (_, state) if awaits_report => state,
                 (_, state) if state.is_terminal() => continue,
                 (DesiredState::Shutdown | DesiredState::Remove, _) => TaskState::Shutdown,
                 (_, TaskState::New | TaskState::Pending | TaskState::Assigned) => TaskState::Accepted,

@@ -41,6 +41,7 @@ mod team;
 mod trust;
 mod updates;
 mod volumes;
+mod writers;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;

@@ -1,6 +1,7 @@
 //! Tests of the supervisor and task runners with a fake runtime.
 
 mod cleanup;
+mod writers;
 
 use super::*;
 use crate::assignment::AssignedTask;
@@ -12,9 +13,10 @@ use crate::task::{Failure, ImageFacts, StartedProcess};
 use crate::testing::network::{NET, TablesBuilder, node, task};
 use crate::testing::overlay::{FakeOverlay, hub_with_failing};
 use crate::testing::{assigned, linked};
-use shoal_agent_runtime::{Exit, ExitReason, Signal};
+use shoal_agent_runtime::{ContainerWrites, Exit, ExitReason, Signal, WritableMount};
 use shoal_core::dispatcher::TablesDiff;
 use shoal_core::model::{Hook, PayloadKind, PayloadUse, Slot, WaitCode};
+use shoal_core::volumes::writers::writable_mounts;
 use shoal_images::image::Progress;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -38,6 +40,9 @@ struct FakeState {
     running: BTreeMap<ContainerId, Instant>,
     ended: BTreeMap<ContainerId, i32>,
     starts: u32,
+    mounts: BTreeMap<ContainerId, Vec<WritableMount>>,
+    /// Whether processes keep running after a signal.
+    stops_slowly: bool,
     removed: BTreeSet<ContainerId>,
     killed: Vec<Killed>,
     hooked: Vec<(ContainerId, String)>,
@@ -61,6 +66,7 @@ impl FakeRuntime {
 
     fn exit(&self, id: &ContainerId, code: i32) {
         let mut state = self.state.lock().unwrap();
+        state.mounts.remove(id);
         if state.running.remove(id).is_some() {
             state.ended.insert(id.clone(), code);
         }
@@ -99,8 +105,15 @@ impl TaskRuntime for FakeRuntime {
     async fn inspect(&self, _: &AssignedTask) -> ImageFacts {
         ImageFacts::default()
     }
-    async fn create(&self, _: &ContainerId, task: &AssignedTask, _: u32) -> Result<(), Failure> {
-        self.state.lock().unwrap().layers.extend(task.layer());
+    async fn create(&self, id: &ContainerId, task: &AssignedTask, _: u32) -> Result<(), Failure> {
+        let mounts = writable_mounts(&task.spec.container).map(|(source, mount)| WritableMount {
+            source: source.into(),
+            target: mount.target.clone().into(),
+            location: None,
+        });
+        let mut state = self.state.lock().unwrap();
+        state.mounts.insert(id.clone(), mounts.collect());
+        state.layers.extend(task.layer());
         Ok(())
     }
     async fn namespace(&self, _: &ContainerId) -> Result<PathBuf, Failure> {
@@ -119,7 +132,9 @@ impl TaskRuntime for FakeRuntime {
     async fn kill(&self, id: &ContainerId, signal: Signal) -> Result<(), Failure> {
         let killed = (id.clone(), self.backends());
         self.state.lock().unwrap().killed.push(killed);
-        self.exit(id, 128 + signal.number());
+        if !self.state.lock().unwrap().stops_slowly {
+            self.exit(id, 128 + signal.number());
+        }
         Ok(())
     }
     async fn resume(&self, _: &ContainerId) {}
@@ -183,6 +198,16 @@ impl TaskRuntime for FakeRuntime {
         });
         let there = running.chain(ended).filter(|(id, _)| !state.removed.contains(id));
         Ok(there.collect())
+    }
+    async fn container_ids(&self) -> Result<BTreeSet<ContainerId>, Failure> {
+        Ok(self.state.lock().unwrap().mounts.keys().cloned().collect())
+    }
+    async fn writes(&self, id: &ContainerId) -> Result<ContainerWrites, Failure> {
+        let state = self.state.lock().unwrap();
+        Ok(ContainerWrites {
+            has_started: state.running.contains_key(id),
+            mounts: state.mounts.get(id).cloned().unwrap_or_default(),
+        })
     }
     async fn layers(&self) -> Vec<ContainerId> {
         self.state.lock().unwrap().layers.iter().cloned().collect()

@@ -4,6 +4,22 @@ use super::Script;
 use shoal_core::model::*;
 
 impl Script {
+    pub(super) fn writer_limits(&self, node: &str) -> String {
+        let worker = &self.world.workers[&self.nodes[node]];
+        let unfinished = worker
+            .tasks
+            .iter()
+            .filter(|(id, _)| !worker.states[id].is_terminal());
+        let mut lines = Vec::from_iter(unfinished.map(|(_, sent)| {
+            format!(
+                "{:?} {:?} {:?}\n",
+                sent.service_name, sent.task.desired, sent.writer_limits
+            )
+        }));
+        lines.sort();
+        lines.concat()
+    }
+
     fn network_name(&self, id: &NetworkId) -> String {
         let network = self.world.view().network(id);
         network.map_or("(gone)".to_owned(), |network| network.spec.name.clone())
