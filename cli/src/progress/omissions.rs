@@ -48,6 +48,12 @@ pub(super) async fn of_services(connection: &Connection, progress: &Progress) ->
                 "another command changed {name} meanwhile, so it runs that revision instead; see `shoal service history {name}`"
             ));
         }
+        if let Some(slot) = watched.unreached_slot() {
+            omissions.push(format!(
+                "{} may still run, because its node does not respond; the change applies when the node returns (see `shoal node ls`)",
+                watched.slot_name(slot)
+            ));
+        }
         let mut ports = watched.service.iter().flat_map(|service| &service.endpoint.ports);
         if !ports.any(|port| port.mode == PortMode::Ingress) {
             continue;

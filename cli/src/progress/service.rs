@@ -151,6 +151,19 @@ impl ServiceProgress {
         newest
     }
 
+    /// Returns a slot whose surplus or outdated task is on a node that is down, and has no replacement.
+    pub(super) fn unreached_slot(&self) -> Option<&Slot> {
+        let (revision, newest) = (self.service.as_ref()?.revision, self.newest_tasks());
+        let is_unreached = |task: &&Task| {
+            is_on_down_node(task)
+                && (task.desired == DesiredState::Remove || task.revision != revision)
+                && newest
+                    .get(&task.slot)
+                    .is_none_or(|other| other.sequence < task.sequence)
+        };
+        self.tasks.values().find(is_unreached).map(|task| &task.slot)
+    }
+
     /// Returns whether all desired tasks, and no others, are running or have completed. Their monitor period
     /// need not be over.
     pub(super) fn is_complete(&self) -> bool {
