@@ -378,12 +378,19 @@ impl Host {
 
     /// Restarts the daemon with SIGTERM, as a service manager does.
     pub fn restart_daemon(&mut self) -> Result<()> {
+        self.stop_daemon()?;
+        self.start_daemon()
+    }
+
+    /// Stops the daemon with SIGTERM. Its shims and containers keep running.
+    pub fn stop_daemon(&mut self) -> Result<()> {
         self.signal("-TERM", &self.daemon_pid()?.to_string())?;
         let daemon = self.daemon.as_mut().context("the daemon is not running")?;
         until("the daemon to exit", WAIT_TIMEOUT, || {
             daemon.try_wait()?.context("still running")
         })?;
-        self.start_daemon()
+        self.daemon = None;
+        Ok(())
     }
 
     /// Kills the daemon with SIGKILL. Its shims and containers keep running.

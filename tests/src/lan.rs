@@ -4,7 +4,7 @@
 //! Hosts on it can reach only each other.
 
 use crate::{Host, HostOptions, Netns, holder::NamespaceHolder};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use std::cell::Cell;
 
 /// The /24 prefix of all hosts, and the switch's own address.
@@ -60,6 +60,15 @@ impl Lan {
         let host = Host::new(name, HostOptions::default())?;
         self.join(&host)?;
         Ok(host)
+    }
+
+    /// Returns the name of a host's port on the switch.
+    pub(crate) fn port(host: &Host) -> Result<String> {
+        let addresses = host.run("ip", "-brief -4 addr show lan")?;
+        // A floating address is listed after the host's own.
+        let mut words = addresses.split_whitespace();
+        let number = words.find_map(|word| word.strip_prefix(PREFIX)?.strip_prefix('.')?.strip_suffix("/24"));
+        Ok(format!("host{}", number.context("the host is not on a switch")?))
     }
 
     /// Connects a host to the switch.

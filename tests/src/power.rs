@@ -1,4 +1,4 @@
-//! Booting a host and cutting its power.
+//! Booting a host, freezing it and cutting its power.
 //!
 //! A power-off takes the links down first, so peers receive no TCP reset. The next boot has new namespaces, an empty `/run`
 //! and a new boot id. Files survive, even unsynced ones. Mounts, addresses and firewall rules that a test added are lost.
@@ -78,6 +78,18 @@ impl Host {
         Ok(())
     }
 
+    /// Stops all processes and containers while `during` runs. The host's kernel still responds to packets.
+    pub fn with_frozen_processes(&self, during: impl FnOnce() -> Result<()>) -> Result<()> {
+        let cgroups = cgroups(&self.external_path(&self.state_dir()));
+        let stopped = stop_all(self.holder.id(), &cgroups)?;
+        let result = during();
+        for process in stopped.values() {
+            // A process may have been exiting when it was stopped.
+            pidfd_send_signal(process, Signal::CONT).unwrap_or_default();
+        }
+        result
+    }
+
     /// Configures an existing link with these `ip` commands, now and at each later boot.
     pub(crate) fn add_uplink(&self, name: &'static str, setup: Vec<String>) -> Result<()> {
         let uplink = Uplink { name, setup };
@@ -108,8 +120,8 @@ pub(crate) fn boot(root: &RootFileSystem, name: &str) -> Result<NamespaceHolder>
     NamespaceHolder::start_with(&mut command, BOOT).with_context(|| format!("host {name} did not boot"))
 }
 
-/// Kills all processes of a host. All get SIGSTOP before any is killed, so that none observes another's exit.
-fn kill_all(holder: u32, cgroups: &[PathBuf]) -> Result<()> {
+/// Sends SIGSTOP to all processes of a host, and returns their pidfds by pid.
+fn stop_all(holder: u32, cgroups: &[PathBuf]) -> Result<BTreeMap<u32, OwnedFd>> {
     let mut stopped = BTreeMap::<u32, OwnedFd>::new();
     until("the host's processes to stop", WAIT_TIMEOUT, || {
         let mut found: Vec<u32> = processes(holder)?.into_iter().map(|(pid, _)| pid).collect();
@@ -121,6 +133,12 @@ fn kill_all(holder: u32, cgroups: &[PathBuf]) -> Result<()> {
         ensure!(found.is_empty(), "new processes: {found:?}");
         Ok(())
     })?;
+    Ok(stopped)
+}
+
+/// Kills all processes of a host. All get SIGSTOP before any is killed, so that none observes another's exit.
+fn kill_all(holder: u32, cgroups: &[PathBuf]) -> Result<()> {
+    let stopped = stop_all(holder, cgroups)?;
     for process in stopped.values() {
         // A container may already have died with its shim.
         pidfd_send_signal(process, Signal::KILL).unwrap_or_default();
