@@ -7,6 +7,7 @@ mod churn;
 mod clients;
 mod crash;
 mod import;
+mod outages;
 mod plugin_faults;
 mod release;
 mod setup;

@@ -5,7 +5,7 @@
 //! soak` sets both. `explore` tests an operator's commands in the same way.
 
 mod explore;
-mod faults;
+pub(crate) mod faults;
 mod history;
 mod users;
 
@@ -61,7 +61,7 @@ fn acknowledged_writes_outlast_the_faults_of_members() -> Result<()> {
     finish(hosts)
 }
 
-fn setting(name: &str, default: u64) -> Result<u64> {
+pub(crate) fn setting(name: &str, default: u64) -> Result<u64> {
     match env::var(name) {
         Ok(text) => text.parse().with_context(|| format!("{name}={text}")),
         Err(_) => Ok(default),
@@ -105,7 +105,7 @@ fn wait_for_agreement(hosts: &[Host]) -> Result<()> {
 }
 
 /// Saves the history and the daemons' logs to a directory below `target`, which outlives the hosts.
-fn save_artifacts(name: &str, hosts: &[Host], history: &str) -> Result<PathBuf> {
+pub(crate) fn save_artifacts(name: &str, hosts: &[Host], history: &str) -> Result<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target").join(name);
     fs::create_dir_all(&dir)?;
     let dir = dir.canonicalize()?;
