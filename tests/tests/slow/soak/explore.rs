@@ -5,8 +5,10 @@
 //! Without them, the test runs `FIXED_ROUNDS`.
 
 mod checks;
+mod disruption;
 mod model;
 mod operator;
+mod outages;
 mod project;
 mod records;
 mod steps;
@@ -25,9 +27,16 @@ use std::{
 use steps::Step;
 use testbed::Testbed;
 
-/// The seeds and step counts of `make test`: one round that is mostly about data, and two about releases. Choose them
-/// again if the generator changes.
-const FIXED_ROUNDS: [(u64, usize); 3] = [(888, 5), (2419, 4), (2015, 2)];
+/// The seeds and scripts of `make test`: one round that is mostly about data, and two about releases. Choose the seeds
+/// again if the generator of projects changes.
+const FIXED_ROUNDS: [(u64, &str); 3] = [
+    (
+        888,
+        "prune; move db; backup db; restore-elsewhere db; reboot db; wait db with link-cut 5s at-once",
+    ),
+    (2419, "reboot web; edit-file db; rollback; bad-release cache"),
+    (2015, "operator rollback; operator bad-release web"),
+];
 
 /// Steps in a round of a timed run. Longer rounds reach more states, but give longer scripts.
 const STEPS: usize = 20;
@@ -36,14 +45,12 @@ const STEPS: usize = 20;
 fn a_random_operator_loses_no_record_and_gets_the_reported_version() -> Result<()> {
     let first = setting("SHOAL_EXPLORE_SEED", 1)?;
     if let Ok(script) = env::var("SHOAL_EXPLORE_SCRIPT") {
-        let mut round = Round::generate(first, 0);
-        round.steps = steps::parse(&script, &round.project)?;
-        return round.run();
+        return Round::scripted(first, &script)?.run();
     }
     let duration = Duration::from_secs(setting("SHOAL_EXPLORE_SECONDS", 0)?);
     if duration.is_zero() {
         let mut rounds = FIXED_ROUNDS.into_iter();
-        return rounds.try_for_each(|(seed, count)| Round::generate(seed, count).run());
+        return rounds.try_for_each(|(seed, script)| Round::scripted(seed, script)?.run());
     }
     let started = Instant::now();
     let mut failures = Vec::new();
@@ -80,15 +87,18 @@ impl Round {
         }
     }
 
+    fn scripted(seed: u64, script: &str) -> Result<Self> {
+        let mut round = Self::generate(seed, 0);
+        round.steps = steps::parse(script, &round.project)?;
+        Ok(round)
+    }
+
     fn run(&self) -> Result<()> {
         let seed = self.seed;
         report(&format!("seed {seed}, managers: {}", self.managers));
-        let has_faults = self
-            .steps
-            .iter()
-            .any(|it| matches!(it.action, steps::Action::Break(_)));
+        let has_disks = self.steps.iter().any(Step::needs_disks);
         let mut testbed =
-            Testbed::start(self.managers, has_faults).with_context(|| format!("seed {seed}: no cluster"))?;
+            Testbed::start(self.managers, has_disks).with_context(|| format!("seed {seed}: no cluster"))?;
         let mut begun = 0;
         if let Err(error) = self.operate(&mut testbed, &mut begun) {
             testbed.record_state();

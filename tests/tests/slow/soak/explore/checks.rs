@@ -1,9 +1,10 @@
 //! Observes the services and backups from outside, and compares them with the model.
 //!
-//! A service has a deadline to come back. Lost records, or a wrong version after a reported success, fail at first sight.
+//! A service has a deadline to come back. Lost records, a second writer, or a wrong version after a reported success fail
+//! at first sight.
 
 use super::{
-    model::check_migration_order,
+    model::{check_migration_order, check_single_writer},
     operator::Operator,
     project::{Bind, DATABASE, STACK, Service},
     records::{Period, Records},
@@ -47,6 +48,10 @@ impl Operator<'_> {
         let is_degraded = self.testbed.is_degraded() && !has_converged;
         let since = SystemTime::now();
         let mut are_all_checked = true;
+        self.model.instances.clear();
+        for (name, writer) in &self.writers {
+            writer.set_service(self.model.expected.compose_name(name));
+        }
         for service in self.model.expected.services.clone() {
             if self.model.must_run(&service, is_degraded) {
                 self.wait_for_service(&service, since)?;
@@ -54,7 +59,7 @@ impl Operator<'_> {
                 are_all_checked = false;
                 let start = SystemTime::now();
                 let node = address(self.testbed.active_after(0));
-                if let Ok(page) = Page::fetch(&self.testbed.lan.net, &node, service.name) {
+                if let Ok(page) = Page::fetch(&self.testbed.lan.net, &node, &service.compose_name()) {
                     self.check_page(&service, &page, Period::since(start))?;
                 }
             }
@@ -79,6 +84,8 @@ impl Operator<'_> {
             if verdict.is_ok() {
                 sampled?;
                 self.expect_converged(service, &pages, since)?;
+                let instances = pages.into_iter().map(|(page, _)| page.instance);
+                self.model.instances.insert(service.name, instances.collect());
             }
             Ok(verdict)
         })?
@@ -92,14 +99,14 @@ impl Operator<'_> {
                 break;
             }
             let start = SystemTime::now();
-            let page = Page::fetch(&self.testbed.lan.net, &address(*node), service.name);
+            let page = Page::fetch(&self.testbed.lan.net, &address(*node), &service.compose_name());
             let page = page.with_context(|| format!("through node {}", NODES[*node]))?;
             tasks.insert(page.task.clone());
             pages.push((page, Period::since(start)));
         }
         ensure!(tasks.len() == service.replicas, "these tasks respond: {tasks:?}");
         if service.replicas > 0 {
-            Page::fetch(&self.testbed.lan.net, FLOATING, service.name)
+            Page::fetch(&self.testbed.lan.net, FLOATING, &service.compose_name())
                 .context("through the floating address")?;
         }
         Ok(())
@@ -107,6 +114,7 @@ impl Operator<'_> {
 
     /// Checks what must hold for every response.
     fn check_page(&mut self, service: &Service, page: &Page, period: Period) -> Result<()> {
+        check_single_writer(page).context(service.name)?;
         if !self.model.is_updating {
             self.model.check_version(service.name, page)?;
         }
@@ -141,9 +149,22 @@ impl Operator<'_> {
 
     /// Returns the node of each running task, in the order of `service ps`.
     pub(super) fn task_nodes(&self, service: &str) -> Result<Vec<usize>> {
-        let mut tasks = self.testbed.list(&format!("service ps {STACK}_{service}"))?;
+        Ok(self
+            .running_tasks(service)?
+            .into_iter()
+            .map(|(_, node)| node)
+            .collect())
+    }
+
+    /// Returns the ID and node of each running task.
+    pub(super) fn running_tasks(&self, service: &str) -> Result<Vec<(String, usize)>> {
+        let name = self.model.expected.service(service)?.full_name();
+        let mut tasks = self.testbed.list(&format!("service ps --no-trunc {name}"))?;
         tasks.retain(|task| is_running(task) && text(task, "DesiredState") == "Running");
-        tasks.iter().map(|task| node_index(&text(task, "Node"))).collect()
+        tasks
+            .iter()
+            .map(|task| Ok((text(task, "ID"), node_index(&text(task, "Node"))?)))
+            .collect()
     }
 
     /// Returns the node that has a volume. There must be exactly one.
@@ -162,7 +183,7 @@ impl Operator<'_> {
             return Ok(());
         }
         until("the scheduled job to run", RECOVERY_TIMEOUT, || {
-            let page = Page::fetch(&self.testbed.lan.net, &address(0), DATABASE)?;
+            let page = Page::fetch(&self.testbed.lan.net, &address(0), &database.compose_name())?;
             self.model.executions.extend(page.executions);
             ensure!(
                 self.model.executions.len() > known,

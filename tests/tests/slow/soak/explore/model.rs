@@ -1,7 +1,7 @@
 //! The model of the stack: what the manual promises after the commands so far. It shares no code with Shoal.
 
 use super::{
-    project::{Bind, Project, Service},
+    project::{Data, Project, Service},
     records::Records,
     workload::Page,
 };
@@ -15,7 +15,7 @@ pub(super) struct Model {
     /// Whether an update may still be in progress, so that earlier versions may be served.
     pub(super) is_updating: bool,
     /// The project of each revision in `stack history`.
-    revisions: BTreeMap<u64, Project>,
+    pub(super) revisions: BTreeMap<u64, Project>,
     newest_migration: Option<u32>,
     /// The migration that the database must have. A restore or rollback ends that promise.
     pub(super) due_migration: Option<u32>,
@@ -25,6 +25,14 @@ pub(super) struct Model {
     pub(super) backups: BTreeMap<String, Records>,
     /// The volume and ID of each backup that was made by hand. These do not expire for a week.
     pub(super) manual_backups: Vec<(String, String)>,
+    /// The instances of each service that had to run in the last check.
+    pub(super) instances: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+/// The services and their instances before a fault.
+pub(super) struct Snapshot {
+    project: Project,
+    instances: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
 impl Model {
@@ -38,6 +46,7 @@ impl Model {
             executions: BTreeSet::new(),
             backups: BTreeMap::new(),
             manual_backups: Vec::new(),
+            instances: BTreeMap::new(),
         }
     }
 
@@ -95,12 +104,73 @@ impl Model {
     pub(super) fn must_run(&self, service: &Service, is_degraded: bool) -> bool {
         let services = &self.expected.services;
         if is_degraded {
-            let has_data = service.data.is_some() || service.bind == Bind::WritableFolder;
             let is_tied = service.near.is_some() || services.iter().any(|it| it.near == Some(service.name));
-            return !has_data && !is_tied && !self.is_updating;
+            return !service.has_writable_mount() && !is_tied && !self.is_updating;
         }
         let mut neighbours = services.iter().filter(|it| service.near == Some(it.name));
         neighbours.all(|it| it.replicas > 0 && self.must_run(it, false))
+    }
+
+    /// Returns whether `project` has another name for a deployed service.
+    pub(super) fn is_renamed_in(&self, project: &Project) -> bool {
+        let mut pairs = self.expected.services.iter().zip(&project.services);
+        pairs.any(|(deployed, service)| deployed.is_renamed != service.is_renamed)
+    }
+
+    /// Returns the services that ran in the last check and that no backup may stop. A backup can outlast its policy, so
+    /// earlier revisions count too.
+    pub(super) fn settled_services(&self) -> impl Iterator<Item = &Service> {
+        self.expected.services.iter().filter(|service| {
+            let may_stop = self
+                .revisions
+                .values()
+                .any(|project| project.stops_for_backups(service));
+            !may_stop
+                && self
+                    .instances
+                    .get(service.name)
+                    .is_some_and(|instances| !instances.is_empty())
+        })
+    }
+
+    pub(super) fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            project: self.expected.clone(),
+            instances: self.instances.clone(),
+        }
+    }
+
+    /// Checks that the unchanged services that can run on only one node have kept their containers, and returns their names.
+    pub(super) fn check_restarts(&self, before: &Snapshot) -> Result<Vec<&'static str>> {
+        let mut kept = Vec::new();
+        for service in self
+            .settled_services()
+            .filter(|service| service.has_writable_mount())
+        {
+            let name = service.name;
+            let Some(expected) = before.instances.get(name) else {
+                continue;
+            };
+            if !self.has_changed(service, &before.project)? {
+                let found = &self.instances[name];
+                ensure!(
+                    found == expected,
+                    "{name} was restarted needlessly: expected {expected:?}, found {found:?}"
+                );
+                kept.push(name);
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Returns whether the user has changed a service, its data folder or the name in its placement rule.
+    fn has_changed(&self, service: &Service, before: &Project) -> Result<bool> {
+        let now = &self.expected;
+        Ok(before.service(service.name)? != service
+            || (service.data == Some(Data::Folder) && before.seed_file != now.seed_file)
+            || service
+                .near
+                .is_some_and(|near| before.compose_name(near) != now.compose_name(near)))
     }
 
     pub(super) fn check_version(&self, service: &str, page: &Page) -> Result<()> {
@@ -153,6 +223,16 @@ impl Model {
     }
 }
 
+/// Checks that no server has seen another one on its data. The project declares only the migration and the job as sharers.
+pub(super) fn check_single_writer(page: &Page) -> Result<()> {
+    let found = &page.overlaps;
+    ensure!(
+        found.is_empty(),
+        "the data had an undeclared second writer: {found:?}"
+    );
+    Ok(())
+}
+
 /// Checks that each migration has run once, and none after a newer one.
 pub(super) fn check_migration_order(page: &Page) -> Result<()> {
     let found = &page.migrations;
@@ -165,7 +245,8 @@ pub(super) fn check_migration_order(page: &Page) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Model, Page, Project, Records, check_migration_order};
+    use super::{Model, Page, Project, Records, check_migration_order, check_single_writer};
+    use crate::soak::explore::project::Policy;
     use anyhow::Result;
     use shoal_tests::Dice;
 
@@ -175,6 +256,7 @@ mod tests {
         for service in &mut project.services {
             (service.version.variable, service.version.file) = (version, version);
             service.near = None;
+            service.policy = Policy::Absent;
         }
         project
     }
@@ -187,7 +269,7 @@ mod tests {
     }
 
     fn page(variable: u32, file: u32, migrations: &str) -> Result<Page> {
-        Page::parse(&format!("task\n{variable}\n{file}\n\n{migrations}\n\nend\n"))
+        Page::parse(&format!("task\n{variable}\n{file}\n\n{migrations}\n\n\nend\n"))
     }
 
     #[test]
@@ -247,6 +329,30 @@ mod tests {
         model.executions.extend(["a", "b"].map(str::to_owned));
         assert!(model.check_executions(1).is_err());
         model.check_executions(2)
+    }
+
+    #[test]
+    fn a_second_writer_is_found() -> Result<()> {
+        assert!(check_single_writer(&Page::parse("b/2\n1\n1\n\n\n\na/1+b/2\nend\n")?).is_err());
+        check_single_writer(&page(1, 1, "")?)
+    }
+
+    #[test]
+    fn only_a_change_or_a_backup_excuses_a_restart() -> Result<()> {
+        let mut model = deployed()?;
+        model.instances.insert("db", ["a/1".to_owned()].into());
+        let before = model.snapshot();
+        assert_eq!(model.check_restarts(&before)?, ["db"]);
+        model.instances.insert("db", ["a/2".to_owned()].into());
+        model.expected.service_mut("web")?.version.variable = 3;
+        assert!(model.check_restarts(&before).is_err());
+        let mut project = release(3);
+        model.deploy(&project, 3, true)?;
+        assert!(model.check_restarts(&before)?.is_empty());
+        project.service_mut("db")?.policy = Policy::ScheduledWithStop;
+        model.deploy(&project, 4, true)?;
+        assert!(model.check_restarts(&model.snapshot())?.is_empty());
+        Ok(())
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::{
     checks::RECOVERY_TIMEOUT,
+    disruption::Disruption,
     model::Model,
     project::{DATABASE, Project, STACK, Service, Version},
     records::Period,
@@ -10,12 +11,15 @@ use super::{
     workload::Writer,
 };
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{text, until};
+use shoal_tests::{Latency, text, until};
 use std::{
     collections::BTreeMap,
     rc::Rc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+
+/// The delay of a distant client in each direction, in milliseconds.
+const CLIENT_DELAY: &str = "75";
 
 pub(super) struct Operator<'a> {
     pub(super) testbed: &'a mut Testbed,
@@ -24,8 +28,14 @@ pub(super) struct Operator<'a> {
     pub(super) writers: BTreeMap<&'static str, Rc<Writer>>,
     /// The number of backups that were restored as copies.
     pub(super) copies: usize,
+    /// The number of faults that began at the stop, exit or start of a task.
+    pub(super) aimed_faults: usize,
+    /// How often a service was found to have kept its containers through a fault.
+    pub(super) kept_containers: usize,
+    /// The number of connections that were found to have survived a fault.
+    pub(super) kept_connections: usize,
     /// The files on the client. A rollback does not change them.
-    project: Project,
+    pub(super) project: Project,
     /// The last version number that an edit has used.
     version: u32,
     /// Whether all steps so far were routine work, which must cause no alert.
@@ -40,7 +50,7 @@ impl<'a> Operator<'a> {
         let mut writers = BTreeMap::new();
         for service in project.services.iter().filter(|service| service.data.is_some()) {
             let addresses = (0..NODES.len()).map(address).collect();
-            let writer = Writer::start(testbed.lan.net.try_clone()?, addresses, service.name);
+            let writer = Writer::start(testbed.lan.net.try_clone()?, addresses, service.compose_name());
             writers.insert(service.name, Rc::new(writer));
         }
         let mut operator = Self {
@@ -48,12 +58,15 @@ impl<'a> Operator<'a> {
             model: Model::new(project.clone()),
             writers,
             copies: 0,
+            aimed_faults: 0,
+            kept_containers: 0,
+            kept_connections: 0,
             project: project.clone(),
             version: 1,
             is_routine: true,
             recovery_times: [Duration::from_secs(10); NODES.len()],
         };
-        let outcome = operator.deploy(Role::Admin, &project)?;
+        let outcome = operator.deploy(Role::Admin, &project, false)?;
         ensure!(outcome.has_succeeded, "{}", outcome.stderr);
         operator.check_services(true)?;
         Ok(operator)
@@ -62,12 +75,22 @@ impl<'a> Operator<'a> {
     /// Performs a step and checks the cluster.
     pub(super) fn perform(&mut self, step: Step) -> Result<Outcome> {
         self.testbed.note(&format!("# {step}"));
-        let outcome = self.act(step)?;
+        let outcome = match step.disruption {
+            None => self.act(step)?,
+            Some(Disruption::Timed(fault)) => self.act_with_fault(step, fault)?,
+            Some(Disruption::Latency) => {
+                let latency = Latency::start(&self.testbed.lan, &self.testbed.client, CLIENT_DELAY)?;
+                let outcome = self.act(step)?;
+                latency.end(&self.testbed.lan)?;
+                outcome
+            }
+        };
         let is_forbidden = step.role == Role::Operator && step.action.needs_admin();
         ensure!(
             !(is_forbidden && outcome.has_succeeded),
             "only administrators may do this"
         );
+        self.is_routine &= step.fault().is_none();
         self.is_routine &= matches!(
             step.action,
             Action::Deploy(_) | Action::Rollback(_) | Action::Prune | Action::Backup(_) | Action::Move
@@ -98,9 +121,13 @@ impl<'a> Operator<'a> {
             .values()
             .map(|writer| writer.ledger().acknowledged_count());
         Ok(format!(
-            "passed with {} acknowledged records and {} restored backups",
+            "passed with {} acknowledged records, {} restored backups, {} aimed faults, \
+             and {} services and {} connections kept through faults",
             records.sum::<usize>(),
-            self.model.backups.len()
+            self.model.backups.len(),
+            self.aimed_faults,
+            self.kept_containers,
+            self.kept_connections
         ))
     }
 
@@ -110,12 +137,13 @@ impl<'a> Operator<'a> {
             role,
             action,
             service,
+            ..
         }: Step,
     ) -> Result<Outcome> {
         match action {
             Action::Deploy(edit) => {
                 self.edit(edit, service)?;
-                self.deploy(role, &self.project.clone())
+                self.deploy(role, &self.project.clone(), edit == Edit::Name)
             }
             Action::BadRelease => self.release_broken(role, service),
             Action::BadMigration => self.migrate_broken(role),
@@ -133,6 +161,7 @@ impl<'a> Operator<'a> {
             Action::RebootAll => self.reboot(&self.testbed.powered()),
             Action::PowerOff => self.power_off(service),
             Action::Break(fault) => self.break_node(service, fault),
+            Action::Wait => Ok(Outcome::done()),
             Action::Repair => self.repair(),
         }
     }
@@ -145,7 +174,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    fn edit(&mut self, edit: Edit, name: &str) -> Result<()> {
+    pub(super) fn edit(&mut self, edit: Edit, name: &str) -> Result<()> {
         let version = self.next_version();
         let project = &mut self.project;
         match edit {
@@ -155,6 +184,9 @@ impl<'a> Operator<'a> {
             Edit::Replicas => project.service_mut(name)?.replicas = project.service(name)?.replicas % 3 + 1,
             Edit::Policy => project.service_mut(name)?.policy = project.service(name)?.policy.next(),
             Edit::DataFolder => project.seed_file = version.file,
+            Edit::Name => {
+                project.service_mut(name)?.is_renamed = !self.model.expected.service(name)?.is_renamed
+            }
             Edit::Release => {
                 project.migration = project.migration.and(Some(version.variable));
                 for service in &mut project.services {
@@ -165,11 +197,26 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    fn deploy(&mut self, role: Role, project: &Project) -> Result<Outcome> {
+    pub(super) fn deploy(&mut self, role: Role, project: &Project, prunes: bool) -> Result<Outcome> {
         self.testbed.write_project(project)?;
-        let outcome = self
-            .testbed
-            .run(role, &format!("stack deploy -c {PROJECT}/compose.yaml {STACK}"))?;
+        let leaves_writer = !prunes && self.model.is_renamed_in(project);
+        let outcome = self.change_stack(role, &deploy_command(prunes), leaves_writer)?;
+        self.record_deploy(project, &outcome)?;
+        Ok(outcome)
+    }
+
+    /// Runs a deploy or rollback. If it would leave a service's data to both of its names and is refused, follows the hint.
+    fn change_stack(&self, role: Role, line: &str, leaves_writer: bool) -> Result<Outcome> {
+        let before = leaves_writer.then(|| self.revision()).transpose()?;
+        let outcome = self.testbed.run(role, line)?;
+        let has_hint = leaves_writer && !outcome.has_succeeded && outcome.stderr.contains("--prune");
+        if has_hint && before == Some(self.revision()?) {
+            return self.testbed.run(role, &format!("{line} --prune"));
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn record_deploy(&mut self, project: &Project, outcome: &Outcome) -> Result<()> {
         let revision = self.revision().with_context(|| outcome.to_string())?;
         // A deploy reports the folders that it leaves unchanged because their node is off.
         let mut deployed = project.clone();
@@ -179,15 +226,18 @@ impl<'a> Operator<'a> {
                 service.version.file = self.model.expected.service(service.name)?.version.file;
             }
         }
-        self.model.deploy(&deployed, revision, outcome.has_succeeded)?;
-        Ok(outcome)
+        self.model.deploy(&deployed, revision, outcome.has_succeeded)
     }
 
     fn release_broken(&mut self, role: Role, service: &'static str) -> Result<Outcome> {
         let mut project = self.project.clone();
         project.service_mut(service)?.version = self.next_version();
         project.broken = Some(service);
-        self.deploy(role, &project)
+        // A service with a new name would have no revision to roll back to.
+        for (service, deployed) in project.services.iter_mut().zip(&self.model.expected.services) {
+            service.is_renamed = deployed.is_renamed;
+        }
+        self.deploy(role, &project, false)
     }
 
     /// Deploys a migration that fails, and then a release with a working one.
@@ -196,10 +246,10 @@ impl<'a> Operator<'a> {
             self.edit(Edit::Release, "")?;
             let mut project = self.project.clone();
             project.broken = Some("migrate");
-            self.deploy(role, &project)?;
+            self.deploy(role, &project, false)?;
         }
         self.edit(Edit::Release, "")?;
-        self.deploy(role, &self.project.clone())
+        self.deploy(role, &self.project.clone(), false)
     }
 
     /// Returns the numbers and statuses of the stack's revisions, newest first.
@@ -219,16 +269,17 @@ impl<'a> Operator<'a> {
         let good: Vec<_> = earlier.filter(|row| row.1 != "failed").map(|row| row.0).collect();
         let chosen = good.get(index).filter(|_| index > 0);
         let flag = chosen.map(|number| format!("--to {number}")).unwrap_or_default();
-        let outcome = self
-            .testbed
-            .run(role, &format!("stack rollback {flag} {STACK}"))?;
-        let (target, revision) = (chosen.or(good.first()).copied(), self.revision()?);
+        let target = chosen.or(good.first()).copied();
+        let project = target.and_then(|number| self.model.revisions.get(&number));
+        let leaves_writer = project.is_some_and(|project| self.model.is_renamed_in(project));
+        let outcome = self.change_stack(role, &format!("stack rollback {flag} {STACK}"), leaves_writer)?;
+        let revision = self.revision()?;
         self.model.roll_back(target, revision, outcome.has_succeeded)?;
         Ok(outcome)
     }
 
     fn scale(&mut self, role: Role, service: &str, replicas: usize) -> Result<Outcome> {
-        let name = format!("{STACK}_{service}");
+        let name = self.model.expected.service(service)?.full_name();
         let outcome = self
             .testbed
             .run(role, &format!("service scale {name}={replicas}"))?;
@@ -355,7 +406,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Returns the node of a service's data or first task, or else any node with power.
-    fn node_of(&self, service: &str) -> Result<usize> {
+    pub(super) fn node_of(&self, service: &str) -> Result<usize> {
         let node = match self.project.service(service)?.volume() {
             Some(volume) => Some(self.volume_node(&volume)?),
             None => self.task_nodes(service)?.first().copied(),
@@ -478,7 +529,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Waits until the cluster knows which nodes have power, and reaches those.
-    fn wait_for_nodes(&self) -> Result<()> {
+    pub(super) fn wait_for_nodes(&self) -> Result<()> {
         until("the nodes' statuses", RECOVERY_TIMEOUT, || {
             for row in self.testbed.list("node ls")? {
                 let name = text(&row, "Hostname");
@@ -495,9 +546,14 @@ impl<'a> Operator<'a> {
         })
     }
 
-    fn repair(&mut self) -> Result<Outcome> {
+    pub(super) fn repair(&mut self) -> Result<Outcome> {
         self.power_on()?;
         self.activate()?;
         Ok(Outcome::done())
     }
+}
+
+pub(super) fn deploy_command(prunes: bool) -> String {
+    let flag = if prunes { " --prune" } else { "" };
+    format!("stack deploy -c {PROJECT}/compose.yaml {STACK}{flag}")
 }

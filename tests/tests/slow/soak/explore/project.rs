@@ -25,7 +25,9 @@ pub(super) struct Project {
 /// A web server with a route.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Service {
+    /// The name in scripts and in the model, which a rename does not change.
     pub(super) name: &'static str,
+    pub(super) is_renamed: bool,
     pub(super) version: Version,
     pub(super) replicas: usize,
     pub(super) bind: Bind,
@@ -97,6 +99,29 @@ impl Project {
         found.with_context(|| format!("the project has no service {name}"))
     }
 
+    /// Returns the current name of a service or of the migration.
+    pub(super) fn compose_name(&self, name: &str) -> String {
+        self.service(name)
+            .map_or_else(|_| name.to_owned(), Service::compose_name)
+    }
+
+    /// Returns whether a scheduled backup may stop a service. The policy for the data folder is the whole stack's default.
+    pub(super) fn stops_for_backups(&self, service: &Service) -> bool {
+        let mut owners = self
+            .services
+            .iter()
+            .filter(|owner| owner.policy == Policy::ScheduledWithStop);
+        owners.any(|owner| match owner.data {
+            Some(Data::Volume) => owner.name == service.name,
+            Some(Data::Folder) => {
+                owner.name == service.name
+                    || service.bind == Bind::WritableFolder
+                    || (service.data.is_some() && service.policy == Policy::Absent)
+            }
+            None => false,
+        })
+    }
+
     /// Returns the relative path and the content of each file.
     pub(super) fn files(&self) -> Vec<(String, String)> {
         let mut files = vec![
@@ -115,7 +140,7 @@ impl Project {
     fn compose(&self) -> Value {
         let mut file = json!({"services": {}, "volumes": {DATABASE: {}}});
         for service in &self.services {
-            file["services"][service.name] = service.compose();
+            file["services"][service.compose_name()] = service.compose(self);
             match (service.data, service.policy.compose()) {
                 (Some(Data::Volume), Some(policy)) => file["volumes"][DATABASE]["x-shoal"] = policy,
                 (Some(Data::Folder), Some(policy)) => file["x-shoal"] = policy,
@@ -135,7 +160,7 @@ impl Project {
             services["job"]["x-shoal"] = json!({"schedule": "*/10 * * * * *"});
         }
         if let Some(name) = self.broken {
-            services[name]["environment"]["BROKEN"] = json!("yes");
+            services[self.compose_name(name)]["environment"]["BROKEN"] = json!("yes");
         }
         file
     }
@@ -157,6 +182,7 @@ impl Service {
         };
         Self {
             name,
+            is_renamed: false,
             version: Version { variable: 1, file: 1 },
             replicas,
             bind: pick(dice, &[Bind::File, Bind::ReadOnlyFolder, Bind::WritableFolder]),
@@ -167,6 +193,21 @@ impl Service {
         }
     }
 
+    /// Returns the service's name in the compose file and in its route.
+    pub(super) fn compose_name(&self) -> String {
+        format!("{}{}", if self.is_renamed { "new" } else { "" }, self.name)
+    }
+
+    /// Returns the service's name in the cluster.
+    pub(super) fn full_name(&self) -> String {
+        format!("{STACK}_{}", self.compose_name())
+    }
+
+    /// Returns whether a mount ties the service to one node.
+    pub(super) fn has_writable_mount(&self) -> bool {
+        self.data.is_some() || self.bind == Bind::WritableFolder
+    }
+
     /// Returns the name of the volume with the service's records.
     pub(super) fn volume(&self) -> Option<String> {
         self.data.map(|data| match data {
@@ -175,8 +216,8 @@ impl Service {
         })
     }
 
-    fn compose(&self) -> Value {
-        let name = self.name;
+    fn compose(&self, project: &Project) -> Value {
+        let (name, host) = (self.name, format!("{}.{STACK}.test", self.compose_name()));
         let mut volumes = vec![
             "./app:/app:ro".to_owned(),
             match self.bind {
@@ -192,13 +233,12 @@ impl Service {
         let mut service = json!({
             "image": "busybox:1",
             "command": ["/app/serve"],
-            "stop_signal": "SIGKILL",
             "environment": {"VERSION": self.version.variable.to_string()},
             "volumes": volumes,
             "deploy": {"replicas": self.replicas},
             "x-shoal": {
                 "health": {"tcp": 8000},
-                "routes": [{"host": format!("{name}.{STACK}.test"), "port": 8000, "tls": "off"}],
+                "routes": [{"host": host, "port": 8000, "tls": "off"}],
             },
         });
         if let Some(order) = self.order {
@@ -207,7 +247,7 @@ impl Service {
             service["deploy"]["rollback_config"] = json!({"order": order, "monitor": "1s"});
         }
         if let Some(near) = self.near {
-            service["x-shoal"]["placement"] = json!({"near": [near]});
+            service["x-shoal"]["placement"] = json!({"near": [project.compose_name(near)]});
         }
         service
     }

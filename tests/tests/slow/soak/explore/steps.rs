@@ -1,11 +1,16 @@
 //! Generates the operator's steps, and converts them to and from a script.
 //!
-//! A script is a list of `[operator] ACTION [SERVICE]`, separated by semicolons. It stays valid if steps are deleted. A step
-//! for a node names a service on that node, so that it has the same effect wherever the scheduler has placed the service.
+//! A script is a list of `[operator] ACTION [SERVICE] [with DISRUPTION]`, separated by semicolons. It stays valid if steps
+//! are deleted. A step for a node names a service on that node, so that it has the same effect wherever the scheduler has
+//! placed the service. A renamed service keeps its first name in a script.
 
-use super::{pick, project::Project};
+use super::{
+    disruption::{Disruption, FaultKind, TimedFault},
+    pick,
+    project::Project,
+};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::Dice;
+use shoal_tests::{Dice, Outage};
 use std::{collections::BTreeSet, fmt, iter::repeat_n};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -14,6 +19,7 @@ pub(super) struct Step {
     pub(super) action: Action,
     /// Empty if the action concerns no single service.
     pub(super) service: &'static str,
+    pub(super) disruption: Option<Disruption>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -45,6 +51,8 @@ pub(super) enum Action {
     PowerOff,
     /// Breaks a part of a node until the alert arrives.
     Break(Fault),
+    /// Runs no command during the step's fault.
+    Wait,
     /// Powers on and activates all nodes.
     Repair,
 }
@@ -65,6 +73,8 @@ pub(super) enum Edit {
     Replicas,
     Policy,
     DataFolder,
+    /// Switches a service between its two names, and deploys with `--prune`.
+    Name,
     /// A new version of all services and of the migration.
     Release,
 }
@@ -85,8 +95,9 @@ enum Target {
     Stateful,
 }
 
-/// Each action with its name in a script, its target and its relative frequency.
-const ACTIONS: [(Action, &str, Target, usize); 32] = [
+/// Each action with its name in a script, its target and its relative frequency. A second row for an action favours some
+/// of its targets.
+const ACTIONS: [(Action, &str, Target, usize); 35] = [
     (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
     (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
     (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
@@ -104,6 +115,14 @@ const ACTIONS: [(Action, &str, Target, usize); 32] = [
         1,
     ),
     (Action::Deploy(Edit::Release), "release", Target::Nothing, 3),
+    (Action::Deploy(Edit::Name), "rename", Target::Stateful, 5),
+    (
+        Action::Deploy(Edit::Variable),
+        "edit-variable",
+        Target::Stateful,
+        6,
+    ),
+    (Action::Wait, "wait", Target::Stateful, 10),
     (Action::BadRelease, "bad-release", Target::Any, 4),
     (Action::BadMigration, "bad-migration", Target::Nothing, 1),
     (Action::Rollback(0), "rollback", Target::Nothing, 4),
@@ -146,7 +165,35 @@ const ACTIONS: [(Action, &str, Target, usize); 32] = [
     (Action::Repair, "repair", Target::Nothing, 0),
 ];
 
+impl Step {
+    /// Returns whether the nodes need dedicated disks.
+    pub(super) fn needs_disks(&self) -> bool {
+        let slow_disk = FaultKind::Node(Outage::SlowDisk);
+        matches!(self.action, Action::Break(_)) || self.fault().is_some_and(|fault| fault.kind == slow_disk)
+    }
+
+    pub(super) fn fault(&self) -> Option<TimedFault> {
+        match self.disruption? {
+            Disruption::Timed(fault) => Some(fault),
+            Disruption::Latency => None,
+        }
+    }
+}
+
 impl Action {
+    /// Returns whether the action is a deploy that replaces the tasks of the step's service.
+    fn replaces_tasks(self) -> bool {
+        matches!(self, Self::Deploy(Edit::Variable | Edit::File | Edit::Name))
+    }
+
+    /// Returns whether the action happens to the machines, instead of being a user's command.
+    fn is_physical(self) -> bool {
+        matches!(
+            self,
+            Self::Reboot | Self::RebootAll | Self::PowerOff | Self::Break(_) | Self::Wait | Self::Repair
+        )
+    }
+
     /// Returns whether the manual reserves the action for administrators.
     pub(super) fn needs_admin(self) -> bool {
         matches!(
@@ -186,7 +233,9 @@ impl fmt::Display for Step {
             .iter()
             .find(|row| row.0 == self.action)
             .ok_or(fmt::Error)?;
-        f.write_str(format!("{role}{name} {}", self.service).trim_end())
+        f.write_str(format!("{role}{name} {}", self.service).trim_end())?;
+        self.disruption
+            .map_or(Ok(()), |disruption| write!(f, " with {disruption}"))
     }
 }
 
@@ -216,9 +265,7 @@ pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<
             action = Action::RotateRoot;
         }
         let is_operator = match action {
-            Action::Reboot | Action::RebootAll | Action::PowerOff | Action::Break(_) | Action::Repair => {
-                false
-            }
+            _ if action.is_physical() => false,
             _ if action.needs_admin() => dice.roll(10) == 0,
             _ => dice.roll(2) == 0,
         };
@@ -230,13 +277,27 @@ pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<
             _ => {}
         }
         let role = if is_operator { Role::Operator } else { Role::Admin };
-        steps.push(Step {
+        let step = Step {
             role,
             action,
             service,
-        });
+            disruption: generate_disruption(dice, action),
+        };
+        // A step with a fault repairs the cluster first.
+        is_degraded &= step.fault().is_none();
+        steps.push(step);
     }
     steps
+}
+
+fn generate_disruption(dice: &mut Dice, action: Action) -> Option<Disruption> {
+    if action == Action::Wait || (action.replaces_tasks() && dice.roll(2) == 0) {
+        return Some(Disruption::Timed(TimedFault::generate(
+            dice,
+            action.replaces_tasks(),
+        )));
+    }
+    (!action.is_physical() && dice.roll(8) == 0).then_some(Disruption::Latency)
 }
 
 pub(super) fn format(steps: &[Step]) -> String {
@@ -254,21 +315,34 @@ pub(super) fn parse(script: &str, project: &Project) -> Result<Vec<Step>> {
 }
 
 fn parse_step(line: &str, project: &Project) -> Result<Step> {
+    let (line, disruption) = match line.split_once(" with ") {
+        Some((line, disruption)) => (line, Some(disruption.parse()?)),
+        None => (line, None),
+    };
     let mut words = line.split_whitespace().peekable();
     let role = words
         .next_if_eq(&"operator")
         .map_or(Role::Admin, |_| Role::Operator);
     let (name, service) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    ensure!(words.next().is_none(), "expected [operator] ACTION [SERVICE]");
+    ensure!(
+        words.next().is_none(),
+        "expected [operator] ACTION [SERVICE] [with DISRUPTION]"
+    );
     let row = ACTIONS.into_iter().find(|row| row.1 == name);
     let (action, _, target, _) =
         row.with_context(|| format!("expected one of {:?}", ACTIONS.map(|row| row.1)))?;
     let services = target.services(project);
     let found = services.iter().copied().find(|it| *it == service);
     let service = found.with_context(|| format!("expected one of the services {services:?}"))?;
-    Ok(Step {
+    let step = Step {
         role,
         action,
         service,
-    })
+        disruption,
+    };
+    ensure!(
+        step.fault().is_none() || action == Action::Wait || action.replaces_tasks(),
+        "only wait, edit-variable, edit-file and rename can have a fault"
+    );
+    Ok(step)
 }

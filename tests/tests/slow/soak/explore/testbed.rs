@@ -6,13 +6,15 @@ use super::{
 };
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, HostOptions, Lan, Webhook, cluster_with, finish, folder_store, json_lines, until};
+use shoal_tests::{
+    Background, Host, HostOptions, Lan, Webhook, cluster_with, finish, folder_store, json_lines, until,
+};
 use std::{
     cell::RefCell,
-    fmt,
-    fs::{self, File},
+    fmt, fs,
     time::{Duration, Instant},
 };
+use tempfile::NamedTempFile;
 
 pub(super) const NODES: [&str; 3] = ["one", "two", "three"];
 
@@ -22,7 +24,7 @@ pub(super) const FLOATING: &str = "198.51.100.50";
 pub(super) const PROJECT: &str = "/srv/shop";
 
 /// A command that takes longer hangs. The slowest ones replace three replicas, one at a time.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Testbed {
     pub(super) hosts: Vec<Host>,
@@ -65,6 +67,42 @@ impl fmt::Display for Outcome {
         let mut lines = self.stderr.lines();
         let error = lines.clone().find(|line| line.starts_with("shoal: "));
         f.write_str(error.or(lines.next_back()).unwrap_or_default())
+    }
+}
+
+/// A `shoal` process on the client, which is killed if it is dropped.
+pub(super) struct RunningCommand {
+    process: Background,
+    line: String,
+    stdout: NamedTempFile,
+    stderr: NamedTempFile,
+}
+
+impl RunningCommand {
+    pub(super) fn has_ended(&mut self) -> Result<bool> {
+        Ok(self.process.0.try_wait()?.is_some())
+    }
+
+    fn wait(mut self) -> Result<Outcome> {
+        let status = until("the command to end", COMMAND_TIMEOUT, || {
+            self.process.0.try_wait()?.context("it hangs")
+        });
+        let line = &self.line;
+        let (stdout, stderr) = (
+            fs::read_to_string(&self.stdout)?,
+            fs::read_to_string(&self.stderr)?,
+        );
+        let status = status.with_context(|| format!("shoal {line}\n{stdout}{stderr}"))?;
+        let is_refusal = status.code() == Some(1) && !stderr.trim().is_empty();
+        ensure!(
+            status.success() || is_refusal,
+            "shoal {line}: {status}\n{stdout}{stderr}"
+        );
+        Ok(Outcome {
+            has_succeeded: status.success(),
+            stdout,
+            stderr,
+        })
     }
 }
 
@@ -130,15 +168,26 @@ impl Testbed {
 
     /// Runs `shoal` and records it in the transcript. A hang, a crash or a failure without a message is an error.
     pub(super) fn run(&self, role: Role, line: &str) -> Result<Outcome> {
+        self.finish_command(self.start_command(role, line)?)
+    }
+
+    /// Starts a command like `run`, without waiting for it.
+    pub(super) fn start_command(&self, role: Role, line: &str) -> Result<RunningCommand> {
         self.note(&format!("{role:?}$ shoal {line}"));
-        let outcome = self.execute(role, line)?;
+        self.spawn(role, line)
+    }
+
+    pub(super) fn finish_command(&self, command: RunningCommand) -> Result<Outcome> {
+        let outcome = command.wait()?;
         self.note(&format!("{outcome}\n{}{}", outcome.stdout, outcome.stderr));
         Ok(outcome)
     }
 
     /// Runs a listing as administrator, which must succeed, and returns its rows.
     pub(super) fn list(&self, line: &str) -> Result<Vec<Value>> {
-        let outcome = self.execute(Role::Admin, &format!("{line} --format json"))?;
+        let outcome = self
+            .spawn(Role::Admin, &format!("{line} --format json"))?
+            .wait()?;
         ensure!(outcome.has_succeeded, "shoal {line}: {}", outcome.stderr);
         json_lines(&outcome.stdout)
     }
@@ -159,34 +208,21 @@ impl Testbed {
         Ok(outcome)
     }
 
-    fn execute(&self, role: Role, line: &str) -> Result<Outcome> {
+    fn spawn(&self, role: Role, line: &str) -> Result<RunningCommand> {
         let context = if role == Role::Admin { "admin" } else { "operator" };
         let args: Vec<_> = ["--context", context]
             .into_iter()
             .chain(line.split_whitespace())
             .collect();
-        let [stdout, stderr] = ["stdout", "stderr"].map(|name| self.client.dir().join(name));
-        let mut command = self.client.shoal_command(&args);
-        command
-            .stdout(File::create(&stdout)?)
-            .stderr(File::create(&stderr)?);
-        let mut child = command.spawn()?;
-        let status = until("the command to end", COMMAND_TIMEOUT, || {
-            child.try_wait()?.context("it hangs")
-        });
-        if status.is_err() {
-            child.kill()?;
-            child.wait()?;
-        }
-        let (stdout, stderr) = (fs::read_to_string(stdout)?, fs::read_to_string(stderr)?);
-        let status = status.with_context(|| format!("shoal {line}\n{stdout}{stderr}"))?;
-        let is_refusal = status.code() == Some(1) && !stderr.trim().is_empty();
-        ensure!(
-            status.success() || is_refusal,
-            "shoal {line}: {status}\n{stdout}{stderr}"
+        let (stdout, stderr) = (
+            NamedTempFile::new_in(self.client.dir())?,
+            NamedTempFile::new_in(self.client.dir())?,
         );
-        Ok(Outcome {
-            has_succeeded: status.success(),
+        let mut command = self.client.shoal_command(&args);
+        command.stdout(stdout.reopen()?).stderr(stderr.reopen()?);
+        Ok(RunningCommand {
+            process: Background(command.spawn()?),
+            line: line.to_owned(),
             stdout,
             stderr,
         })

@@ -5,9 +5,10 @@ use super::{
     records::{Ledger, Period, Records},
 };
 use anyhow::{Context, Result, bail, ensure};
-use shoal_tests::Netns;
+use shoal_tests::{Netns, echo_over};
 use std::{
     io::{Read, Write},
+    net::{Shutdown, SocketAddr, TcpStream},
     str::FromStr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -18,10 +19,33 @@ use std::{
 };
 
 /// The files of the project's folder `app`. A record is synced before it is acknowledged.
+///
+/// After SIGTERM, a server keeps running for two seconds if it has records, and otherwise for half a second. It appends its
+/// instance to `writers` at its start. If it ever finds a later entry there, it records both in `overlaps`.
 pub(super) const SCRIPTS: [(&str, &str); 5] = [
     (
         "serve",
-        "#!/bin/sh -e\ntest -z \"$BROKEN\"\nexec httpd -f -p 8000 -h /app\n",
+        r#"#!/bin/sh -e
+test -z "$BROKEN"
+trap 'stopping=yes; touch /dev/shm/stopping' TERM
+export INSTANCE="$(hostname)/$(cut -c-8 /proc/sys/kernel/random/uuid)"
+ticks=2
+if test -d /data; then
+    echo "$INSTANCE" >>/data/writers
+    ticks=8
+fi
+set +e
+nc -ll -p 7000 -e cat &
+httpd -f -p 8000 -h /app &
+while test $ticks -gt 0; do
+    sleep 0.25
+    if test -d /data -a -z "$overlap" && last=$(tail -n 1 /data/writers) && test "$last" != "$INSTANCE"; then
+        overlap="$INSTANCE+$last"
+        echo "$overlap" >>/data/overlaps
+    fi
+    test -z "$stopping" || ticks=$((ticks - 1))
+done
+"#,
     ),
     (
         "migrate",
@@ -43,14 +67,22 @@ printf 'Content-Type: text/plain\r\n\r\nstored %s\n' "$number"
     (
         "cgi-bin/page",
         r#"#!/bin/sh
-printf 'Content-Type: text/plain\r\n\r\n%s\n%s\n' "$(hostname)" "$VERSION"
-for file in /conf/version /data/records /data/migrations /data/executions; do
+printf 'Content-Type: text/plain\r\n\r\n%s\n%s\n' "$INSTANCE" "$VERSION"
+for file in /conf/version /data/records /data/migrations /data/executions /data/overlaps; do
     echo $(test -e $file && cat $file)
 done
 echo end
 "#,
     ),
 ];
+
+/// The file that a server creates when it receives its stop signal.
+pub(super) const STOP_MARKER: &str = "/dev/shm/stopping";
+
+const ECHO_PORT: u16 = 7000;
+
+/// Covers TCP's retransmission backoff after the longest outage.
+const ECHO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause between two writes, which leaves the CPU to the cluster.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,10 +94,14 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Page {
     pub(super) task: String,
+    /// Identifies one start of the task's container.
+    pub(super) instance: String,
     pub(super) version: Version,
     pub(super) records: Records,
     pub(super) migrations: Vec<u32>,
     pub(super) executions: Vec<String>,
+    /// The pairs of instances that have had the data at the same time.
+    pub(super) overlaps: Vec<String>,
 }
 
 impl Page {
@@ -75,11 +111,22 @@ impl Page {
 
     pub(super) fn parse(body: &str) -> Result<Self> {
         let lines: Vec<_> = body.lines().collect();
-        let [task, variable, file, records, migrations, executions, "end"] = lines[..] else {
+        let [
+            instance,
+            variable,
+            file,
+            records,
+            migrations,
+            executions,
+            overlaps,
+            "end",
+        ] = lines[..]
+        else {
             bail!("incomplete page {body:?}");
         };
         Ok(Self {
-            task: task.to_owned(),
+            task: instance.split('/').next().unwrap_or_default().to_owned(),
+            instance: instance.to_owned(),
             // No release has version 0, so a missing file counts as a wrong version.
             version: Version {
                 variable: variable.parse().unwrap_or(0),
@@ -88,6 +135,7 @@ impl Page {
             records: parse_words(records)?,
             migrations: parse_words(migrations)?,
             executions: parse_words(executions)?,
+            overlaps: parse_words(overlaps)?,
         })
     }
 }
@@ -112,27 +160,37 @@ pub(super) struct Writer {
 #[derive(Default)]
 struct Shared {
     ledger: Mutex<Ledger>,
+    /// The service's current name.
+    service: Mutex<String>,
     /// Locked during each write.
     turn: Mutex<()>,
 }
 
 impl Writer {
     /// Starts writing through each of the addresses in turn.
-    pub(super) fn start(net: Netns, addresses: Vec<String>, service: &'static str) -> Self {
-        let shared = Arc::new(Shared::default());
+    pub(super) fn start(net: Netns, addresses: Vec<String>, service: String) -> Self {
+        let shared = Arc::new(Shared {
+            service: Mutex::new(service),
+            ..Shared::default()
+        });
         let (stop, stopped) = mpsc::channel();
         let state = Arc::clone(&shared);
         let thread = thread::spawn(move || {
             let is_running =
                 |_: &&String| stopped.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout);
             for address in addresses.iter().cycle().take_while(is_running) {
-                state.write(&net, address, service);
+                state.write(&net, address);
             }
         });
         Self {
             shared,
             thread: Some((stop, thread)),
         }
+    }
+
+    /// Directs the next writes to the service with this name.
+    pub(super) fn set_service(&self, service: String) {
+        *lock(&self.shared.service) = service;
     }
 
     pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -147,13 +205,14 @@ impl Writer {
 }
 
 impl Shared {
-    fn write(&self, net: &Netns, address: &str, service: &str) {
+    fn write(&self, net: &Netns, address: &str) {
         let _turn = lock(&self.turn);
+        let service = lock(&self.service).clone();
         let (start, number) = (SystemTime::now(), lock(&self.ledger).begin_write());
         let response = request(
             net,
             address,
-            service,
+            &service,
             "POST /cgi-bin/write",
             &format!("{number}\n"),
         );
@@ -169,6 +228,55 @@ impl Drop for Writer {
             drop(stop);
             drop(thread.join());
         }
+    }
+}
+
+/// A connection to a service's echo port, which carries traffic until it is dropped.
+pub(super) struct HeldConnection {
+    stream: TcpStream,
+    /// The start time of each completed exchange, and finally the error that ended them.
+    echoes: mpsc::Receiver<Result<SystemTime>>,
+    _stop: mpsc::Sender<()>,
+}
+
+impl HeldConnection {
+    /// Connects to a service by its name, from a task's network namespace.
+    pub(super) fn open(net: &Netns, service: &str) -> Result<Self> {
+        let address = *net.lookup(service)?.first().context("the name is unknown")?;
+        let mut stream = net.connect(&SocketAddr::new(address, ECHO_PORT).to_string())?;
+        echo_over(&mut stream, "ping")?;
+        stream.set_read_timeout(Some(ECHO_TIMEOUT))?;
+        let ((stop, stopped), (report, echoes)) = (mpsc::channel(), mpsc::channel());
+        let connection = Self {
+            stream: stream.try_clone()?,
+            echoes,
+            _stop: stop,
+        };
+        thread::spawn(move || {
+            while stopped.recv_timeout(WRITE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let start = SystemTime::now();
+                let echo = echo_over(&mut stream, "ping").map(|()| start);
+                let has_failed = echo.is_err();
+                if report.send(echo).is_err() || has_failed {
+                    break;
+                }
+            }
+        });
+        Ok(connection)
+    }
+
+    /// Checks that every exchange so far has succeeded, and one more.
+    pub(super) fn check(&self) -> Result<()> {
+        let now = SystemTime::now();
+        while self.echoes.recv()?? < now {}
+        Ok(())
+    }
+}
+
+impl Drop for HeldConnection {
+    fn drop(&mut self) {
+        // This interrupts the thread's read. It fails if the connection has been reset.
+        drop(self.stream.shutdown(Shutdown::Both));
     }
 }
 
