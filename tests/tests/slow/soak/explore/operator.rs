@@ -185,7 +185,7 @@ impl<'a> Operator<'a> {
             Edit::Policy => project.service_mut(name)?.policy = project.service(name)?.policy.next(),
             Edit::DataFolder => project.seed_file = version.file,
             Edit::Name => {
-                project.service_mut(name)?.is_renamed = !self.model.expected.service(name)?.is_renamed
+                project.service_mut(name)?.is_renamed = !self.model.expected.service(name)?.is_renamed;
             }
             Edit::Release => {
                 project.migration = project.migration.and(Some(version.variable));
