@@ -8,73 +8,18 @@ use super::{
     finish, spread,
 };
 use anyhow::{Context, Result, ensure};
-use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
-use shoal_tests::{Datagrams, Hammers, Host, Lan, Netns, WAIT_TIMEOUT, start_smooth, until, wait_nodes};
+use shoal_tests::{
+    Datagrams, Hammers, Host, Lan, Latency, Netns, WAIT_TIMEOUT, start_smooth, until, wait_nodes,
+};
 use std::{
     io::{Read, Write},
     net::{IpAddr, TcpListener, TcpStream},
-    os::fd::OwnedFd,
-    process::{Child, Command, Stdio},
     thread,
 };
 
 /// Switch ports of the second and third host.
 const TWO: &str = "host12";
 const THREE: &str = "host13";
-
-/// Delays each packet to and from the second host. Varying delays reorder packets.
-struct Jitter(Vec<Child>);
-
-impl Jitter {
-    /// Starts the delay. `delay` is in milliseconds; `15+10` means 5 to 25.
-    fn start(lan: &Lan, delay: &str) -> Result<Self> {
-        let ip = |args: &str| lan.net.run("ip", args);
-        ip("link add side up type bridge")?;
-        for (tap, bridge) in [("near", "lan"), ("far", "side")] {
-            ip(&format!("tuntap add {tap} mode tap"))?;
-            ip(&format!("link set {tap} master {bridge} up"))?;
-        }
-        let filter = ["wirefilter", "-N", "-d", delay];
-        let ring: [&[&str]; 4] = [
-            &["vde_plug", "tap://near"],
-            &filter,
-            &["vde_plug", "tap://far"],
-            &filter,
-        ];
-        let links = ring.iter().map(|_| link()).collect::<Result<Vec<_>>>()?;
-        let mut jitter = Self(Vec::new());
-        for (index, args) in ring.iter().enumerate() {
-            let mut command = Command::new(args[0]);
-            command.args(&args[1..]).stderr(Stdio::null());
-            command.stdin(links[index].0.try_clone()?);
-            command.stdout(links[(index + 1) % ring.len()].1.try_clone()?);
-            let child = lan.net.inside(|| command.spawn())?;
-            let missing = || format!("cannot start {} (Debian's vdeplug and vde-wirefilter)", args[0]);
-            jitter.0.push(child.with_context(missing)?);
-        }
-        ip(&format!("link set {TWO} master side"))?;
-        Ok(jitter)
-    }
-}
-
-impl Drop for Jitter {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            drop(child.kill());
-            drop(child.wait());
-        }
-    }
-}
-
-/// Returns the read and write ends of a pipe that delivers one frame per read.
-///
-/// With an ordinary pipe, a busy wirefilter reads partial frames and garbles or drops some of them.
-fn link() -> Result<(OwnedFd, OwnedFd)> {
-    let ends = pipe_with(PipeFlags::DIRECT | PipeFlags::CLOEXEC)?;
-    // Room for 256 frames, more than a test has in flight. A ring of full pipes would deadlock.
-    fcntl_setpipe_size(&ends.1, 1 << 20)?;
-    Ok(ends)
-}
 
 /// Makes the switch drop matching packets that arrive on `port`.
 fn drop_from(lan: &Lan, port: &str, packets: &str) -> Result<()> {
@@ -145,7 +90,7 @@ fn connection_survives_loss_partition_delay_and_reordering() -> Result<()> {
     })
     .context("after a cut in one direction")?;
 
-    let _jitter = Jitter::start(&lan, "15+10")?;
+    let _jitter = Latency::start(&lan, &hosts[1], "15+10")?;
     let datagrams = Datagrams::start(&nets[0], &nets[1])?;
     transfer(&one, &two, || transfer(&two, &one, || Ok(()))).context("with delay")?;
     // Replay protection must not mistake late packets for replays.
@@ -169,7 +114,7 @@ fn slow_and_lossy_paths_are_reported_with_advice() -> Result<()> {
             Ok(())
         })
     };
-    let _delay = Jitter::start(&lan, "55")?;
+    let _delay = Latency::start(&lan, &hosts[1], "55")?;
     wait_shown("slow: two", "on nearby nodes")?;
     drop_from(&lan, TWO, "udp dport 51877 numgen inc mod 5 == 0")?;
     wait_shown("lossy: two", "check the links and switches")?;
