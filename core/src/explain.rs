@@ -387,6 +387,9 @@ fn ended_reason(task: &Task, now: Timestamp) -> WaitReason {
         owner: (task.status.state != TaskState::Complete).then_some(WaitOwner::User),
         age: now.since(task.status.at),
         detail: match error.is_empty() {
+            _ if task.is_disconnected() => {
+                "its node is down and may still run it: bring the node back, or remove it with `shoal node rm`".to_owned()
+            }
             true => "its restart policy allows no further attempt".to_owned(),
             false => format!("its restart policy allows no further attempt: {error}"),
         },

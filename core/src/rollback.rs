@@ -103,7 +103,7 @@ pub(crate) fn running_twin(view: &StoreView, wanted: &Revision) -> Option<u64> {
     let stable = service.map(|service| last_good(view, service));
     let is_used = |number: u64| {
         let mut tasks = view.tasks_of_service(id);
-        stable == Some(number) || tasks.any(|task| task.revision == number && is_live(task))
+        stable == Some(number) || tasks.any(|task| task.revision == number && task.is_wanted())
     };
     twins.find(|it| is_used(it.key.number)).map(|it| it.key.number)
 }
@@ -124,7 +124,7 @@ pub(crate) fn running_payloads(
     let Some(expected) = contents(&wanted).filter(|_| wanted != service.payloads) else {
         return wanted;
     };
-    let live = view.tasks_of_service(&service.id).filter(|task| is_live(task));
+    let live = view.tasks_of_service(&service.id).filter(|task| task.is_wanted());
     let revisions = BTreeSet::from_iter(live.map(|task| task.revision_key()));
     let running = revisions
         .iter()

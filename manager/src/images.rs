@@ -21,7 +21,7 @@ pub(crate) use project_files::retain_project_files;
 pub(crate) use replicator::{CopyTargets, ImageReplicator};
 
 use shoal_core::{
-    model::{DesiredState, NodeId, NodeState, Revision, Task, TaskId, TaskState},
+    model::{NodeId, NodeState, Revision, Task, TaskId, TaskState},
     node_scope::is_node_scoped,
     store::StoreView,
     volumes::holds::incoming_tasks,
@@ -88,7 +88,7 @@ fn tasks_using<'a>(view: &'a StoreView, image: &'a str) -> impl Iterator<Item = 
 }
 
 fn is_current(task: &Task) -> bool {
-    task.desired <= DesiredState::Running && !task.status.state.is_terminal()
+    task.is_wanted() && !task.status.state.is_terminal()
 }
 
 fn task_uses_image(view: &StoreView, task: &Task, image: &str) -> bool {

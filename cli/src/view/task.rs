@@ -122,7 +122,9 @@ fn current_state(summary: &Summary, now: WallTime) -> String {
     if status.wall.0 > 0 {
         text = format!("{text} {}", ago(status.wall, now).to_lowercase());
     }
-    if let Some(wait) = &summary.task.wait {
+    if summary.task.is_disconnected() {
+        text.push_str(" (disconnected)");
+    } else if let Some(wait) = &summary.task.wait {
         text = format!("{text} ({})", wait.code.name());
     }
     text

@@ -188,7 +188,8 @@ fn conflicting_service(
                 let task = view.task(task)?;
                 (
                     &task.service,
-                    !is_live(task) || preemptible.stack.contains(&task.service),
+                    !(is_live(task) || task.is_expected_to_run())
+                        || preemptible.stack.contains(&task.service),
                 )
             }
         };

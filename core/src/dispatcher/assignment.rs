@@ -9,10 +9,9 @@ use crate::{
     dependencies,
     devices::is_device_name,
     model::{
-        AWAITS_CLIENT, ContainerSpec, DataId, DesiredState, GenericAmount, GenericResources, Labels,
-        LiveLimits, MountSource, NodeId, PROJECT_CHOSEN_LABEL, PROJECT_SEED_LABEL, PayloadContent,
-        PayloadKey, PublishedPort, ResolvedNetworkUse, Task, TaskId, TaskSpec, TaskState, Timestamp,
-        WallTime,
+        AWAITS_CLIENT, ContainerSpec, DataId, GenericAmount, GenericResources, Labels, LiveLimits,
+        MountSource, NodeId, PROJECT_CHOSEN_LABEL, PROJECT_SEED_LABEL, PayloadContent, PayloadKey,
+        PublishedPort, ResolvedNetworkUse, Task, TaskId, TaskSpec, TaskState, Timestamp, WallTime,
     },
     rejection::{Rejection, RejectionCode},
     store::StoreView,
@@ -183,7 +182,7 @@ pub fn payload_contents(
     id: &TaskId,
 ) -> Result<Vec<PayloadContent>, Rejection> {
     let assigned = |task: &&Arc<Task>| {
-        let is_current = task.requested_state() <= DesiredState::Running && !task.status.state.is_terminal();
+        let is_current = task.is_wanted() && !task.status.state.is_terminal();
         task.node.as_ref() == Some(node) && is_assigned(task) && is_current
     };
     let task = view.task(id).filter(assigned).ok_or_else(|| {

@@ -122,6 +122,11 @@ impl Task {
         }
     }
 
+    /// Returns whether the task's stop has not been requested. A disconnected task still needs what its revision uses.
+    pub fn is_wanted(&self) -> bool {
+        self.requested_state() <= DesiredState::Running
+    }
+
     /// Returns whether the task should run, and any outage of its node is still being waited out. Other nodes then keep their
     /// connections to it.
     pub(crate) fn is_expected_to_run(&self) -> bool {

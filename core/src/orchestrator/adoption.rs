@@ -15,7 +15,7 @@ use crate::{
     draft::Draft,
     liveness::{GRACE_PERIODS, heartbeat_period},
     model::{
-        DesiredState, Mode, NODE_DOWN, Node, NodeId, Service, Slot, Task, TaskState, Timestamp, UpdateState,
+        DesiredState, NODE_DOWN, Node, NodeId, Service, Slot, Task, TaskState, Timestamp, UpdateState,
         WaitCode,
     },
     store::StoreView,
@@ -24,7 +24,7 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// How long clients and jobs wait for a task whose node is down. It covers a restart of a switch or a daemon, and
+/// How long clients and scheduled runs wait for a task whose node is down. It covers a restart of a switch or a daemon, and
 /// is far below the 15 minutes for which TCP would retransmit.
 const OUTAGE_TOLERANCE: Duration = Duration::from_secs(30);
 
@@ -101,9 +101,6 @@ fn verdict(view: &StoreView, service: &Service, task: &Task) -> Verdict {
     if !job::in_current_run(service, task) || job::is_between_runs(service) {
         return Verdict::Stop("its run has ended");
     }
-    if has_lost_turn(view, service, task) {
-        return Verdict::Stop("its job has continued without it");
-    }
     match task_node(view, task) {
         TaskNode::Up(node) => verdict_after_return(view, service, task, node),
         TaskNode::Down(_) | TaskNode::Gone => Verdict::AwaitNode,
@@ -142,13 +139,6 @@ fn has_replaced(other: &Task, task: &Task) -> bool {
     let has_started = other.status.started.is_some()
         || (TaskState::Starting..=TaskState::Complete).contains(&other.status.state);
     has_started && (is_live(other) || other.sequence > task.sequence)
-}
-
-/// Returns whether another slot of a job may have taken the task's share of the concurrency.
-fn has_lost_turn(view: &StoreView, service: &Service, task: &Task) -> bool {
-    matches!(service.spec.mode, Mode::ReplicatedJob { completions, concurrent } if completions > concurrent)
-        && !task.is_expected_to_run()
-        && !siblings(view, task).any(|other| is_live(other))
 }
 
 /// Returns whether an update has finished without the task. An unfinished one replaces an adopted task in its own order.

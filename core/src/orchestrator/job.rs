@@ -86,6 +86,8 @@ fn is_busy(view: &StoreView, task: &Task) -> bool {
 pub(crate) struct JobSlots {
     /// Busy slots that have their task of the current run.
     running: BTreeSet<u32>,
+    /// Slots whose task is on a node that has been down for some time. It may still run, so it counts towards the concurrency.
+    disconnected: BTreeSet<u32>,
     /// Slots that are busy only with a task of an earlier run.
     held: BTreeSet<u32>,
     /// Slots that are busy or need no new task in this run.
@@ -113,6 +115,8 @@ impl JobSlots {
         let is_taken = state_of(view, current_run_tasks) != SlotState::Vacant;
         let is_kept = tasks.iter().any(|task| task.desired != DesiredState::Remove);
         set_member(&mut self.running, number, is_busy && is_taken);
+        let is_disconnected = !is_busy && tasks.iter().any(|task| task.is_disconnected());
+        set_member(&mut self.disconnected, number, is_disconnected && is_taken);
         set_member(&mut self.held, number, is_busy && !is_taken);
         set_member(&mut self.closed, number, is_busy || is_taken);
         set_member(&mut self.surplus, number, is_kept && number > completions);
@@ -146,7 +150,7 @@ pub(crate) fn reconcile(
     }
     let idle = usize::try_from(concurrent)
         .unwrap_or(usize::MAX)
-        .saturating_sub(slots.running.len());
+        .saturating_sub(slots.running.len() + slots.disconnected.len());
     // Fill the slots in which a task of an earlier run is still stopping. The new task waits for that one, so
     // creating it adds no running task. Limit them, since there may be more such slots than this run's
     // concurrency allows.

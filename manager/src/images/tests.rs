@@ -3,8 +3,8 @@
 use super::*;
 use shoal_core::{
     model::{
-        Availability, IdGen, Labels, Meta, Node, NodeSpec, NodeStatus, RestartHistory, Revision, RevisionKey,
-        Role, Service, ServiceId, Slot, TaskSpec, TaskStatus, Timestamp, WallTime,
+        Availability, DesiredState, IdGen, Labels, Meta, Node, NodeSpec, NodeStatus, RestartHistory,
+        Revision, RevisionKey, Role, Service, ServiceId, Slot, TaskSpec, TaskStatus, Timestamp, WallTime,
     },
     store::{ApplyOutcome, Change, Entry, Store},
 };
