@@ -28,6 +28,7 @@ mod pause;
 mod payload;
 mod previous_spec;
 pub(crate) mod privileges;
+mod rename_warnings;
 mod replicas;
 mod route_conflicts;
 mod route_warnings;
@@ -442,6 +443,7 @@ pub fn plan(
     automation_warnings::note_sidecars(&mut response, view, &after);
     automation_warnings::add(&mut response, view, &after, &changes);
     route_warnings::add(&mut response, view, &after, &changes);
+    rename_warnings::add(&mut response, view, &after, &changes);
     Ok((changes, response))
 }
 

@@ -208,6 +208,14 @@ fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, reason:
         FailureAction::Rollback if dependencies::is_awaited(draft.view(), service) => {
             format!("update paused {reason}")
         }
+        FailureAction::Rollback
+            if let Err(conflict) = second_writers::check_rollback(draft.view(), service) =>
+        {
+            format!(
+                "update paused {reason}; it is not rolled back: {}",
+                conflict.message
+            )
+        }
         FailureAction::Rollback => match roll_back(draft, service, format!("update rolled back {reason}")) {
             Ok(next) => return draft.put_service(next),
             Err(error) => format!("update paused, since {error}, {reason}"),
@@ -221,7 +229,6 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
     let number = service
         .previous_revision
         .ok_or("there is no revision to roll back to")?;
-    second_writers::check_rollback(draft.view(), service, number).map_err(|rejection| rejection.message)?;
     let status = UpdateStatus {
         state: UpdateState::RollingBack,
         message,

@@ -66,7 +66,7 @@ impl Progress {
              update failed."
         } else if self.services.values().any(is_paused) {
             "Continue with `shoal service resume` or another `shoal service update`, or revert with \
-             `shoal service rollback`. See `shoal service ps` for details."
+             `shoal service rollback` or, after a deploy, `shoal stack rollback`. See `shoal service ps` for details."
         } else if self
             .services
             .values()

@@ -1,9 +1,10 @@
-//! Missing or split data, and backups that fail or are late.
+//! Missing or split data, second writers, and backups that fail or are late.
 
 use super::{Problem, Subject};
 use crate::{
     calendar::format_utc,
     model::{BackupStatus, Node, NodeState},
+    request::second_writers,
     store::StoreView,
     volumes::{self, backups, identity},
 };
@@ -39,6 +40,18 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
         }));
         problems.extend(second_copies(view, node));
     }
+    let stacks = view.stacks().filter(|stack| !stack.history.is_empty());
+    problems.extend(
+        stacks
+            .filter_map(|stack| second_writers::leftover(view, stack))
+            .map(|(service, conflict)| {
+                Subject::Service(service.to_owned()).has(
+                    "second-writer",
+                    conflict.message,
+                    conflict.hint.unwrap_or_default(),
+                )
+            }),
+    );
     problems
 }
 

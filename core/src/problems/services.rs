@@ -10,6 +10,7 @@ use crate::{
         slot::{SlotState, is_desired, state_of},
         tasks::{is_live, is_unplaceable},
     },
+    request::second_writers,
     restart,
     store::StoreView,
 };
@@ -37,7 +38,7 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
     let found = [
         of_replicas(view, service, &subject, now),
         of_runs(service, &subject, now),
-        of_update(service, &subject),
+        of_update(view, service, &subject),
         crate::upgrade::unenforced_limit(view, &service.spec)
             .map(|cause| subject.has("limit-ignored", cause, "upgrade or remove those nodes")),
     ];
@@ -182,11 +183,19 @@ fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Probl
     })
 }
 
-fn of_update(service: &Service, subject: &Subject) -> Option<Problem> {
+fn of_update(view: &StoreView, service: &Service, subject: &Subject) -> Option<Problem> {
     let (name, update) = (&service.spec.name, service.update.as_ref()?);
-    let step = format!(
-        "deploy a correction, or run `shoal service rollback {name}` or `shoal service resume {name}`"
-    );
-    matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused)
-        .then(|| subject.has("update-paused", &update.message, step))
+    matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused).then(|| {
+        let remedy = second_writers::check_rollback(view, service)
+            .err()
+            .and_then(|conflict| conflict.hint);
+        let remedy = remedy.unwrap_or_else(|| {
+            format!("run `shoal service rollback {name}` or `shoal service resume {name}`")
+        });
+        subject.has(
+            "update-paused",
+            &update.message,
+            format!("deploy a correction, or {remedy}"),
+        )
+    })
 }

@@ -56,10 +56,10 @@ pub(super) fn check(
         .try_for_each(|stack| check_stack(before, after, stack))
 }
 
-/// Checks an automatic rollback of the service to the revision with this number.
-pub(crate) fn check_rollback(before: &StoreView, service: &Service, number: u64) -> PlanResult<()> {
+/// Checks a rollback of the service to its previous revision.
+pub(crate) fn check_rollback(before: &StoreView, service: &Service) -> PlanResult<()> {
     let mut restored = Service {
-        revision: number,
+        revision: service.previous_revision.unwrap_or(service.revision),
         ..service.clone()
     };
     let Some((stack, revision)) = service
@@ -97,26 +97,49 @@ fn check_stack(before: &StoreView, after: &StoreView, id: &StackId) -> PlanResul
     let Some((old, stack)) = stacks else {
         return Ok(());
     };
-    let (current, declared) = (writing(after, stack), declared_uses(&stack.spec));
-    let undeclared: Vec<_> = current.difference(&declared).collect();
-    if undeclared.is_empty() {
-        return Ok(());
-    }
-    let files = stack.history.iter().map(|revision| declared_uses(&revision.spec));
-    let accepted: Vec<_> = files.chain([writing(before, old)]).collect();
-    for extra in undeclared {
-        let is_rival = |other: &&DataUse<'_>| {
+    let earlier = writing(before, old);
+    let is_new =
+        |extra: &DataUse<'_>, rival: &DataUse<'_>| !(earlier.contains(extra) && earlier.contains(rival));
+    find_pair(after, stack, is_new).map_or(Ok(()), |(_, rejection)| Err(rejection))
+}
+
+/// Returns a service that an earlier release has left beside its successor, and the explanation.
+pub(crate) fn leftover<'a>(view: &'a StoreView, stack: &'a Stack) -> Option<(&'a str, Rejection)> {
+    find_pair(view, stack, |extra, rival| {
+        declared_uses(&stack.spec).contains(rival)
+            && stack
+                .history
+                .iter()
+                .any(|revision| declared_uses(&revision.spec).contains(extra))
+    })
+}
+
+/// Finds a use that is not in the stack's file, and a rival that no stored file lists together with it.
+fn find_pair<'a>(
+    view: &'a StoreView,
+    stack: &'a Stack,
+    counts: impl Fn(&DataUse<'a>, &DataUse<'a>) -> bool,
+) -> Option<(&'a str, Rejection)> {
+    let (current, declared) = (writing(view, stack), declared_uses(&stack.spec));
+    let files: Vec<_> = stack
+        .history
+        .iter()
+        .map(|revision| declared_uses(&revision.spec))
+        .collect();
+    current.difference(&declared).find_map(|extra| {
+        let rival = current.iter().find(|other| {
             other.service != extra.service
-                && (extra.contains(other, after) || other.contains(extra, after))
-                && !accepted
+                && (extra.contains(other, view) || other.contains(extra, view))
+                && !files
                     .iter()
-                    .any(|uses| uses.contains(extra) && uses.contains(*other))
-        };
-        if let Some(rival) = current.iter().find(is_rival) {
-            return Err(rejection(stack, extra.service, rival.service, &extra.path));
-        }
-    }
-    Ok(())
+                    .any(|file| file.contains(extra) && file.contains(*other))
+                && counts(extra, other)
+        })?;
+        Some((
+            extra.service,
+            rejection(stack, extra.service, rival.service, &extra.path),
+        ))
+    })
 }
 
 fn rejection(stack: &Stack, extra: &str, rival: &str, data: &Path) -> Rejection {
@@ -137,8 +160,8 @@ fn rejection(stack: &Stack, extra: &str, rival: &str, data: &Path) -> Rejection 
             ),
         ),
     };
-    let message = format!("{rival} and {extra} would both write to {noun} {data}, but {cause}");
-    Rejection::new(RejectionCode::Conflict, message).with_hint(format!(
+    let message = format!("{rival} and {extra} must not both write to {noun} {data}, because {cause}");
+    Rejection::new(RejectionCode::InUse, message).with_hint(format!(
         "{remedy}. To share the {noun}, mount it in both services in one file"
     ))
 }
@@ -153,7 +176,8 @@ fn writing<'a>(view: &'a StoreView, stack: &Stack) -> BTreeSet<DataUse<'a>> {
         .collect()
 }
 
-fn is_active(view: &StoreView, service: &Service) -> bool {
+/// Returns whether the service has tasks that run, or will get some without a request.
+pub(super) fn is_active(view: &StoreView, service: &Service) -> bool {
     if service.is_scheduled() || service.spec.automation.autoscale.is_some() {
         return true;
     }

@@ -89,6 +89,55 @@ fn deploys_and_rollbacks_list_settings_without_secrets() {
     );
 }
 
+fn rename_db(spec: &mut StackSpec, source: &str) {
+    spec.services = [("pg".into(), service("pg", 1, volume(source)))].into();
+}
+
+#[test]
+fn a_likely_rename_that_cannot_be_refused_gets_a_warning() {
+    let create = |source| Request::CreateService {
+        spec: service("pg", 1, volume(source)),
+    };
+    let renamed = |prune| Request::DeployStack {
+        spec: shop(|spec| rename_db(spec, "alias")),
+        prune,
+    };
+    let sharer = shop(|spec| {
+        spec.services
+            .extend([("pg".into(), service("pg", 1, volume("shop_db")))]);
+    });
+    for (request, warns) in [
+        (create("shop_db"), true),
+        (create("other"), false),
+        (renamed(false), true),
+        (renamed(true), false),
+        (deploy(sharer), false),
+    ] {
+        let mut world = cluster(1);
+        world.request(&deploy(shop(|_| {}))).unwrap();
+        world.run_workers();
+        let response = format!("{:?}", world.request(&request).unwrap());
+        assert_eq!(
+            response.contains("`shoal service rm shop_db` now"),
+            warns,
+            "{response}"
+        );
+    }
+}
+
+#[test]
+fn a_service_that_an_earlier_release_left_beside_its_successor_is_a_problem() {
+    let mut world = cluster(1);
+    world.request(&deploy(shop(|_| {}))).unwrap();
+    let leftover = Service::clone(world.view().service_by_name("shop_db").unwrap());
+    world
+        .request(&deploy(shop(|spec| rename_db(spec, "shop_db"))))
+        .unwrap();
+    assert_eq!(world.problems(), [""; 0]);
+    world.apply(vec![leftover.into()]);
+    assert_eq!(world.problems(), ["service shop_db: second-writer"]);
+}
+
 #[test]
 fn no_detour_lets_an_operator_expire_backups_sooner() {
     let harmful: [Edit<StackSpec>; 7] = [
