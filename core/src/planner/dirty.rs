@@ -249,9 +249,6 @@ impl DirtySet {
             }
             Object::Service(service) => {
                 scheduler.service_changed();
-                if event.kind == EventKind::Removed {
-                    self.globals.remove(&service.id);
-                }
                 if view.service(&service.id).is_none() {
                     self.service_gone(view, service);
                 } else if matches!(&event.old, Some(Object::Service(old)) if is_only_scaled(old, service)) {
@@ -259,6 +256,11 @@ impl DirtySet {
                 } else {
                     self.mark_service(service);
                     self.mark_displaced_tasks(view, service);
+                    if matches!(&event.old, Some(Object::Service(old)) if old.spec.depends_on != service.spec.depends_on)
+                    {
+                        // An update tolerates failures only while another service waits for its completion.
+                        self.updates.extend(self.updating.iter().cloned());
+                    }
                 }
             }
             // The result of a backup, an alert or a floating address affects no service.
@@ -358,10 +360,14 @@ impl DirtySet {
     /// Handles a deleted service: its tasks and revisions need cleanup, and its addresses are released.
     pub(crate) fn service_gone(&mut self, view: &StoreView, service: &Service) {
         self.awaiting.remove(&service.id);
+        self.globals.remove(&service.id);
         self.censuses.remove(&service.id);
         self.surplus.remove(&service.id);
         self.draining.remove(&service.id);
         self.updating.remove(&service.id);
+        if !service.spec.depends_on.is_empty() {
+            self.updates.extend(self.updating.iter().cloned());
+        }
         self.wake_recovering(&service.spec.name);
         for dependent in service.removal.iter().flat_map(|removal| &removal.after) {
             if let Some(waiting) = self.pending_removals.get_mut(dependent) {
