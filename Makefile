@@ -14,7 +14,7 @@ ARCH = $(HOST_ARCH)
 
 # Installs missing system packages.
 setup:
-	@scripts/setup
+	@xtask/scripts/setup
 
 RUST_TARGET_amd64 = x86_64-unknown-linux-gnu
 RUST_TARGET_arm64 = aarch64-unknown-linux-gnu
@@ -24,9 +24,9 @@ CROSS_PACKAGES_arm64 = gcc-aarch64-linux-gnu libc6-dev-arm64-cross
 # Installs the tools that build portable programs for ARCH.
 setup-arch:
 	$(if $(RUST_TARGET_$(ARCH)),,$(error expected ARCH=amd64 or ARCH=arm64, found "$(ARCH)"))
-	@scripts/setup python3-pip binutils
+	@xtask/scripts/setup python3-pip binutils
 ifneq ($(ARCH),$(HOST_ARCH))
-	@scripts/setup $(CROSS_PACKAGES_$(ARCH)) qemu-user
+	@xtask/scripts/setup $(CROSS_PACKAGES_$(ARCH)) qemu-user
 	$(dir $(CARGO))rustup target add $(RUST_TARGET_$(ARCH))
 endif
 
@@ -34,20 +34,20 @@ endif
 demo: setup
 	$(CARGO) xtask build $(if $(filter dev,$(KIND)),--dev)
 	$(CARGO) xtask image
-	PROGRAMS=$(CURDIR)/target/dist/$(KIND) scripts/demo
+	PROGRAMS=$(CURDIR)/target/dist/$(KIND) xtask/scripts/demo
 
 # Deploys a stack on a one-node cluster, then kills the daemon.
 demo-dev: setup
 	$(CARGO) xtask build $(if $(filter dev,$(KIND)),--dev)
 	$(CARGO) xtask image
-	PROGRAMS=$(CURDIR)/target/dist/$(KIND) scripts/demo-dev
+	PROGRAMS=$(CURDIR)/target/dist/$(KIND) xtask/scripts/demo-dev
 
 VM_PACKAGES = qemu-system-$(if $(filter arm64,$(ARCH)),arm,x86) cpio
 TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace pebble knot chromium
 
 # Lints, unit tests, a short simulation and the host tests. Every change must pass it. Needs root.
 test:
-	@scripts/setup $(TEST_PACKAGES)
+	@xtask/scripts/setup $(TEST_PACKAGES)
 	$(CARGO) xtask ci
 
 # Some unit tests of these crates need root, for example to mount file systems. `make test` runs them.
@@ -59,12 +59,12 @@ test-unit:
 
 # `make test`, plus `deny`, the slow host tests, the soak and a long simulation.
 test-all: deny
-	@scripts/setup $(TEST_PACKAGES) websocketd openssh-server sudo
+	@xtask/scripts/setup $(TEST_PACKAGES) websocketd openssh-server sudo
 	$(CARGO) xtask ci --all
 
 # What a release needs besides `test-all`: packages, `cargo install`, emulated servers, the clients and the upgrade.
 test-release:
-	@scripts/setup $(TEST_PACKAGES) systemd qemu-system-x86 mmdebstrap openssh-client
+	@xtask/scripts/setup $(TEST_PACKAGES) systemd qemu-system-x86 mmdebstrap openssh-client
 	$(MAKE) package ARCH=amd64
 	$(CARGO) xtask build --dev
 	$(CARGO) xtask image
@@ -75,11 +75,11 @@ test-release:
 
 # Type-checks the client for macOS and Windows.
 check-clients: setup
-	PATH="$(dir $(CARGO)):$$PATH" scripts/check-clients
+	PATH="$(dir $(CARGO)):$$PATH" xtask/scripts/check-clients
 
 # The demo and a smoke test in an emulated machine, on Debian's kernel with cgroup v2.
 test-vm: setup-arch
-	@scripts/setup $(VM_PACKAGES)
+	@xtask/scripts/setup $(VM_PACKAGES)
 	$(CARGO) xtask vm --dev --arch $(ARCH)
 
 CARGO_DENY = target/tools/deny/bin/cargo-deny
@@ -113,12 +113,12 @@ $(MDBOOK):
 		$(CARGO) install --locked --root target/tools/mdbook mdbook@0.5.2; \
 	fi
 
-FUZZ_CRATES = overlay-net wireguard
+FUZZ_CRATES = overlay-net overlay-net/wireguard
 FUZZ_SECONDS = 60
 
 # Runs every fuzz target for FUZZ_SECONDS. The sanitizers need a nightly compiler, so they are off.
 fuzz: setup
-	@scripts/setup g++
+	@xtask/scripts/setup g++
 	$(CARGO) install --locked --debug --root target/tools/fuzz cargo-fuzz@0.13.2
 	for file in $(wildcard $(FUZZ_CRATES:=/fuzz/fuzz_targets/*.rs)); do \
 		target/tools/fuzz/bin/cargo-fuzz run --sanitizer none $(FUZZ_FLAGS) --fuzz-dir $${file%/fuzz_targets/*} \
@@ -131,7 +131,7 @@ test-upgrade: setup
 
 # Measures Shoal beside runc, etcd, wireguard-go, restic, rsync and three proxies, and rewrites docs/benchmarks.md.
 bench:
-	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time nghttp2-client chromium qemu-system-x86 mmdebstrap openssh-client
+	@xtask/scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools rsync time nghttp2-client chromium qemu-system-x86 mmdebstrap openssh-client
 	$(CARGO) xtask clients
 	PATH="$$PATH:$(CURDIR)/target/clients/docker/usr/bin" $(CARGO) xtask bench
 
@@ -146,11 +146,11 @@ install-files:
 	install $(addprefix $(PROGRAMS)/,shoal shoald) $(DESTDIR)$(PREFIX)/bin/
 	install $(addprefix $(PROGRAMS)/,shoal-shim shoal-spawn shoal-net shoal-docker shoal-data shoal-http) $(DESTDIR)$(PREFIX)/libexec/shoal/
 	sed 's|/usr/bin/|$(PREFIX)/bin/|' packaging/shoald.service >$(DESTDIR)$(PREFIX)/lib/systemd/system/shoald.service
-	scripts/install-help $(PROGRAMS) $(DESTDIR)$(PREFIX)/share
+	xtask/scripts/install-help $(PROGRAMS) $(DESTDIR)$(PREFIX)/share
 
 # For other machines: a .deb and a tarball in target/dist, whose programs run with glibc 2.28 and later ones.
 # With `KIND=dev` the programs are unoptimised, which tests the packaging much sooner.
 package: KIND = release
 package: setup-arch
 	$(CARGO) xtask build --portable --arch $(ARCH) $(if $(filter dev,$(KIND)),--dev)
-	scripts/package target/dist/portable-$(ARCH)$(if $(filter dev,$(KIND)),-dev) target/dist
+	xtask/scripts/package target/dist/portable-$(ARCH)$(if $(filter dev,$(KIND)),-dev) target/dist

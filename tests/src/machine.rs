@@ -30,7 +30,13 @@ pub struct Machine {
 impl Machine {
     /// Creates a machine and turns it on. `number`, from 11 to 19, is the last byte of its address.
     pub fn start(lan: &Lan, name: &str, number: u8) -> Result<Self> {
-        output(Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/machine-image")).arg(image()))?;
+        output(
+            Command::new(concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/../xtask/scripts/machine-image"
+            ))
+            .arg(image()),
+        )?;
         let dir = tempfile::Builder::new()
             .prefix("shoal-machine-")
             .tempdir_in("/var/tmp")?;

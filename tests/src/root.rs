@@ -1,5 +1,5 @@
 //! The root file system of a simulated host: an overlay on the real machine's, created by
-//! `scripts/private-root`.
+//! `xtask/scripts/private-root`.
 //!
 //! To put a file on one host only, write it below `host.dir()`, which the test and that host see at the same
 //! path, or call `host.write_file` with any other path. Other hosts see neither, and no host sees the
@@ -32,7 +32,7 @@ impl RootFileSystem {
         let tree = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
         let programs = dist().canonicalize();
         let programs = programs.context("no programs: run `cargo xtask build --dev`")?;
-        let mut command = Command::new(tree.join("scripts/private-root"));
+        let mut command = Command::new(tree.join("xtask/scripts/private-root"));
         command.arg(layers.path());
         command.arg("--read-only").arg(tree);
         command.arg("--read-only").arg(programs);

@@ -50,7 +50,7 @@ pub fn install_cluster(machines: &[Machine; 3], programs: &Path) -> Result<()> {
 
 /// Writes an uncompressed .deb into `dir`, and returns its path.
 pub fn trial_package(programs: &Path, dir: &Path) -> Result<PathBuf> {
-    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package"));
+    let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/scripts/package"));
     let output = command.arg("--trial").args([programs, dir]).output()?;
     let deb = str::from_utf8(&output.stdout)?.lines().next();
     Ok(PathBuf::from(deb.with_context(|| {

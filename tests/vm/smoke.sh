@@ -39,7 +39,7 @@ both() { # the page of each of two servers
     [ "$(for _ in $(seq 20); do wget -q -O- http://127.0.0.1:8080/; done | sort -u | wc -l)" = 2 ]
 }
 demo() { # as `make demo-dev` has it
-    PATH="/opt/demo:$PATH" bash /opt/shoal/scripts/demo-dev
+    PATH="/opt/demo:$PATH" bash /opt/shoal/xtask/scripts/demo-dev
 }
 since_boot() { echo "time: $1 $(cut -d . -f 1 /proc/uptime) s after the kernel's start"; }
 asking() { # until /tmp/enough is there: a line for each request

@@ -1,6 +1,6 @@
 //! Tests of creating, populating and removing volumes on a real disk.
 
-#[path = "../../../images/src/fixtures/tar_builder.rs"]
+#[path = "../../images/src/fixtures/tar_builder.rs"]
 #[expect(dead_code, reason = "these tests need only some kinds of entries")]
 mod tar_builder;
 

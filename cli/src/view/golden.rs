@@ -1,4 +1,4 @@
-//! Freezes the JSON that `inspect` prints for the objects in `docker-json/golden`.
+//! Freezes the JSON that `inspect` prints for the objects in `core/docker-json/golden`.
 //!
 //! After an intended change, `SHOAL_BLESS=1 cargo test -p shoal-cli golden` rewrites `cli/golden/inspect`.
 
@@ -30,7 +30,7 @@ struct Objects {
 fn inspect_output_is_unchanged() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in ["minimal.json", "full.json", "job.json", "global.json"] {
-        let input = fs::read_to_string(dir.join("../docker-json/golden").join(name)).unwrap();
+        let input = fs::read_to_string(dir.join("../core/docker-json/golden").join(name)).unwrap();
         let objects: Objects = serde_json::from_str(&input).unwrap();
         let actual = json!({
             "service": service_json(&objects),

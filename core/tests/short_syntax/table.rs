@@ -92,7 +92,10 @@ pub(crate) fn check(
             writeln!(table, "{syntax:?} {input:?} -> {}", results.join("; ")).unwrap();
         }
     }
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../core/tests/short_syntax");
+    // The crates that include this file lie at different depths.
+    let roots = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let mut candidates = roots.map(|root| root.join("core/tests/short_syntax"));
+    let directory = candidates.find(|directory| directory.exists()).unwrap();
     let path = directory.join(format!("{front_end}.txt"));
     if std::env::var_os("SHOAL_BLESS").is_some() {
         fs::write(&path, &table).unwrap();

@@ -24,7 +24,7 @@ function markPaints() {
  * @param {{reference: string, step: number}} change
  */
 async function scale({ reference, step }) {
-  /** @type {typeof import("../../../dashboard/web/src/api/calls.js")} */
+  /** @type {typeof import("../../../manager/dashboard/web/src/api/calls.js")} */
   const { call } = await import(`${location.origin}/src/api/calls.js`);
   const read = async () => (await call("Control/GetService", { reference })).service.service;
   const replicas = ((await read()).spec.replicated?.replicas ?? 0) + step;

@@ -1,4 +1,4 @@
-// Checks that dashboard/web/vendor has exactly these files of the pinned packages. `--write` copies them there.
+// Checks that manager/dashboard/web/vendor has exactly these files of the pinned packages. `--write` copies them there.
 
 const assert = require("node:assert/strict");
 const fs = require("node:fs");
@@ -12,7 +12,7 @@ const FILES = {
   uplot: ["dist/uPlot.esm.js", "dist/uPlot.min.css"],
 };
 
-const vendor = path.join(__dirname, "../../../dashboard/web/vendor");
+const vendor = path.join(__dirname, "../../../manager/dashboard/web/vendor");
 const packages = path.join(__dirname, "../../../target/clients/dashboard/node_modules");
 const expected = [];
 for (const [name, files] of Object.entries(FILES)) {

@@ -56,7 +56,7 @@ pub(crate) fn require_runc() -> Result<()> {
     match command.status() {
         Ok(status) if status.success() => Ok(()),
         _ => bail!(
-            "the measurements compare with runc, which does not run here: `scripts/setup runc` installs it"
+            "the measurements compare with runc, which does not run here: `xtask/scripts/setup runc` installs it"
         ),
     }
 }

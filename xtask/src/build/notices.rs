@@ -1,4 +1,4 @@
-//! Collects the licence texts of everything that is linked into the programs, for `scripts/package`.
+//! Collects the licence texts of everything that is linked into the programs, for `xtask/scripts/package`.
 //!
 //! Crates come from `cargo metadata`, and bring the licences of the C code that they bundle. The texts of the system's C
 //! libraries come from Debian's packages, and the Rust standard library's from the toolchain.
@@ -69,7 +69,7 @@ pub(super) fn write(dir: &Path, arch: Arch, extra: &[(&str, PathBuf)]) -> Result
             add(library.to_owned(), read(Path::new(path))?);
         }
     }
-    for entry in fs::read_dir(root().join("dashboard/web/vendor"))? {
+    for entry in fs::read_dir(root().join("manager/dashboard/web/vendor"))? {
         let entry = entry?;
         let library = format!("{} (JavaScript, in the dashboard)", entry.file_name().display());
         add(library, read(&entry.path().join("LICENSE"))?);

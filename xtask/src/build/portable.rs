@@ -16,7 +16,7 @@ use std::{
     process::Command,
 };
 
-/// The glibc version of RHEL 8. `scripts/package` rejects programs that need a later one.
+/// The glibc version of RHEL 8. `xtask/scripts/package` rejects programs that need a later one.
 const GLIBC: &str = "2.28";
 
 /// The pip arguments that install zig and cargo-zigbuild. `--no-deps` keeps pip from choosing another zig.

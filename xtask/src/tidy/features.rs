@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use cargo_metadata::Metadata;
 use std::collections::BTreeSet;
 
-const LIST: &str = "test-features/Cargo.toml";
+const LIST: &str = "tests/features/Cargo.toml";
 
 /// The crates without tests. They are only built with their own features, or as part of the workspace.
 const UNTESTED: [&str; 3] = ["hello", "shoal-bench", "shoal-test-features"];

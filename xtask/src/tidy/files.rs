@@ -36,9 +36,9 @@ const UNSAFE_DIRS: [&str; 6] = [
     "agent-runtime/src/sys",
     "agent-runtime/shim/src/sys",
     "agent-runtime/spawn/src/sys",
-    "images/src/sys",
+    "agent-runtime/images/src/sys",
     "overlay-net/src/sys",
-    "wireguard/src/sys",
+    "overlay-net/wireguard/src/sys",
 ];
 
 pub(super) fn check(sources: &[Source]) -> Vec<Finding> {

@@ -44,7 +44,7 @@ const SCRIPTS: [(&str, &str); 7] = [
     ("tests/vm/mesh.sh", "opt/mesh.sh"),
     ("tests/vm/shares.sh", "opt/shares.sh"),
     ("tests/vm/curl", "opt/demo/curl"),
-    ("scripts/demo-dev", "opt/shoal/scripts/demo-dev"),
+    ("xtask/scripts/demo-dev", "opt/shoal/xtask/scripts/demo-dev"),
     (
         "compose-examples/hello/compose.yaml",
         "opt/shoal/compose-examples/hello/compose.yaml",

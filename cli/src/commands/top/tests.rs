@@ -178,7 +178,10 @@ fn cluster() -> TopState {
 }
 
 fn sample<T: DeserializeOwned>(file: &str, key: &str) -> T {
-    let path = format!("{}/../docker-json/golden/{file}.json", env!("CARGO_MANIFEST_DIR"));
+    let path = format!(
+        "{}/../core/docker-json/golden/{file}.json",
+        env!("CARGO_MANIFEST_DIR")
+    );
     let objects: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
     T::deserialize(&objects[key]).unwrap()
 }

@@ -85,10 +85,10 @@ impl Comparison {
             ("DIR", "/root"),
         ];
         let config = values.iter().fold(
-            include_str!("../../../../drbd/src/resource.conf").to_owned(),
+            include_str!("../../../../worker/drbd/src/resource.conf").to_owned(),
             |text, (key, value)| text.replace(&format!("@{key}@"), value),
         );
-        let handler = include_str!("../../../../drbd/src/fence.sh");
+        let handler = include_str!("../../../../worker/drbd/src/fence.sh");
         for at in [0, 1] {
             self.machines[at].wait_booted()?;
             self.run(

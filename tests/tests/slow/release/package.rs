@@ -15,7 +15,7 @@ use std::{
     process::{Command, Output},
 };
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/package");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/scripts/package");
 
 const FILES: [&str; 17] = [
     "usr/bin/shoal",

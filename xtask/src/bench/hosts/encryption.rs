@@ -31,7 +31,7 @@ pub(crate) fn require_wireguard_go() -> Result<()> {
     for program in [program(), "wg".into()] {
         version(&program).with_context(|| {
             format!(
-                "the measurements compare with wireguard-go; {} does not run here: `scripts/setup wireguard-go \
+                "the measurements compare with wireguard-go; {} does not run here: `xtask/scripts/setup wireguard-go \
                  wireguard-tools` installs both programs, and {PROGRAM_VARIABLE} names another wireguard-go",
                 program.display()
             )

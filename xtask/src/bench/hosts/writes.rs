@@ -25,7 +25,7 @@ pub(crate) fn require_etcd() -> Result<()> {
     {
         Ok(status) if status.success() => Ok(()),
         _ => bail!(
-            "the measurements compare with etcd, which does not run here: `scripts/setup etcd-server` installs it"
+            "the measurements compare with etcd, which does not run here: `xtask/scripts/setup etcd-server` installs it"
         ),
     }
 }

@@ -6,7 +6,7 @@
 use super::*;
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
-const BEGIN: &str = "<!-- written from compose/src/keys.rs -->\n";
+const BEGIN: &str = "<!-- written from core/compose/src/keys.rs -->\n";
 const WIDTH: usize = 120;
 
 /// Tables other than `SERVICE`, with the path prefix of their keys.
@@ -143,7 +143,7 @@ fn generate_lists() -> String {
 
 #[test]
 fn compose_doc_matches_key_tables() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/compose.md");
     let document = fs::read_to_string(&path).unwrap();
     let (prose, lists) = document
         .split_once(BEGIN)
@@ -156,7 +156,7 @@ fn compose_doc_matches_key_tables() {
     }
 }
 
-const SWARM_BEGIN: &str = "<!-- written from compose/src/keys.rs -->\n";
+const SWARM_BEGIN: &str = "<!-- written from core/compose/src/keys.rs -->\n";
 const SWARM_END: &str = "<!-- until here -->\n";
 
 /// Service keys that `docker stack deploy` ignores with a warning or rejects.
@@ -166,7 +166,7 @@ const NOT_IN_SWARM: &str = "cgroup_parent cgroupns_mode container_name cpu_quota
 
 #[test]
 fn swarm_doc_matches_key_tables() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/swarm.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/swarm.md");
     let document = fs::read_to_string(&path).unwrap();
     let (before, rest) = document
         .split_once(SWARM_BEGIN)
@@ -223,7 +223,7 @@ const REMOVED_BY_LOADER: Keys = &[("targets", Supported), ("traefik", Supported)
 
 #[test]
 fn extension_doc_matches_key_tables() {
-    let document = include_str!("../../../docs/x-shoal.md");
+    let document = include_str!("../../../../docs/x-shoal.md");
     let sections: BTreeMap<&str, &str> = document
         .split("\n## ")
         .filter_map(|section| section.split_once('\n'))

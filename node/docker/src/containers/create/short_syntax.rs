@@ -1,6 +1,6 @@
 //! Golden test of the short syntax in `HostConfig`.
 
-#[path = "../../../../core/tests/short_syntax/table.rs"]
+#[path = "../../../../../core/tests/short_syntax/table.rs"]
 mod table;
 
 use serde_json::{Value, json};

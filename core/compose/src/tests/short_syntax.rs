@@ -1,6 +1,6 @@
 //! Golden test of the short syntax in a service's keys.
 
-#[path = "../../../core/tests/short_syntax/table.rs"]
+#[path = "../../../tests/short_syntax/table.rs"]
 mod table;
 
 use super::{files, options};

@@ -1,6 +1,6 @@
-//! Freezes the JSON that inspect requests return for the objects in `docker-json/golden`.
+//! Freezes the JSON that inspect requests return for the objects in `core/docker-json/golden`.
 //!
-//! After an intended change, `SHOAL_BLESS=1 cargo test -p shoal-docker golden` rewrites `docker/golden`.
+//! After an intended change, `SHOAL_BLESS=1 cargo test -p shoal-docker golden` rewrites `node/docker/golden`.
 
 use crate::{
     containers::view::{ContainerView, InspectContext},
@@ -38,7 +38,7 @@ struct Objects {
 fn inspect_output_is_unchanged() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in ["minimal.json", "full.json", "job.json", "global.json"] {
-        let input = fs::read_to_string(dir.join("../docker-json/golden").join(name)).unwrap();
+        let input = fs::read_to_string(dir.join("../../core/docker-json/golden").join(name)).unwrap();
         let actual = format!("{:#}\n", inspect_all(&serde_json::from_str(&input).unwrap()));
         let path = dir.join("golden").join(name);
         if std::env::var_os("SHOAL_BLESS").is_some() {

@@ -214,7 +214,7 @@ impl Files for Disk {
 
 #[test]
 fn examples_load_without_diagnostics() {
-    let examples = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../compose-examples");
+    let examples = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../compose-examples");
     let mut read = 0;
     for entry in fs::read_dir(examples).unwrap() {
         let dir = entry.unwrap().path();

@@ -5,7 +5,7 @@
 use super::{AREAS, Handler};
 use std::{fmt::Write as _, fs, path::PathBuf};
 
-const BEGIN: &str = "<!-- written from docker/src/calls.rs -->\n";
+const BEGIN: &str = "<!-- written from node/docker/src/calls.rs -->\n";
 const END: &str = "<!-- end of the generated part -->\n";
 
 fn render_tables() -> String {
@@ -44,7 +44,7 @@ fn render_tables() -> String {
 
 #[test]
 fn the_document_lists_every_call() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/docker.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/docker.md");
     let document = fs::read_to_string(&path).unwrap();
     let (before, rest) = document.split_once(BEGIN).expect("the line before the tables");
     let (found, after) = rest.split_once(END).expect("the line after the tables");

@@ -42,7 +42,7 @@ fn golden_objects_set_every_container_field() {
     let containers = services.map(|service| json!(service.spec.task.container));
     for (field, default) in json!(ContainerSpec::default()).as_object().unwrap() {
         let is_set = containers.iter().any(|container| container[field] != *default);
-        assert!(is_set, "set {field} in docker-json/golden/full.json");
+        assert!(is_set, "set {field} in core/docker-json/golden/full.json");
     }
 }
 

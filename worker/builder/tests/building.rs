@@ -9,7 +9,7 @@
 )]
 
 #[expect(dead_code, reason = "shared with the runtime's tests, which use more of it")]
-#[path = "../../agent-runtime/tests/runtime/world.rs"]
+#[path = "../../../agent-runtime/tests/runtime/world.rs"]
 mod world;
 
 use shoal_builder::{BuildEvent, BuildSpec, BuiltImage, ImageBuilder};
