@@ -2,7 +2,7 @@
 //!
 //! Converting to protobuf cannot fail. Converting from protobuf can, and the error names the field by its
 //! path. The result is always a valid value of its type; semantic checks of a spec belong to
-//! `shoal_core::validate`.
+//! `shoal_core::request::validate`.
 //!
 //! Each struct has one `wire_struct!` that lists its fields; see `macros.rs`. `wire.rs` converts the fields'
 //! types, and `codecs.rs` has the exceptions that a field can choose.

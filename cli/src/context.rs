@@ -8,7 +8,7 @@ use crate::failure::hinted;
 use crate::input::{read_commented, read_text};
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
-use shoal_core::syntax::CommentStyle;
+use shoal_core::model::syntax::CommentStyle;
 use std::{
     env, fs,
     io::Write,

@@ -9,7 +9,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use helper::Helper;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use shoal_core::registry::DOCKER_HUB;
+use shoal_core::store::registry::DOCKER_HUB;
 use std::{
     env, fmt, fs, io,
     path::{Path, PathBuf},

@@ -2,7 +2,7 @@
 //!
 //! Compose files and Dockerfiles are decoded by their own crates, with the same functions.
 
-use shoal_core::syntax::{CommentStyle, decode, decode_with_comments};
+use shoal_core::model::syntax::{CommentStyle, decode, decode_with_comments};
 use std::{
     fs::File,
     io::{self, BufRead, Read},

@@ -11,7 +11,7 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
-use shoal_core::registry::image_registry;
+use shoal_core::store::registry::image_registry;
 use std::collections::BTreeSet;
 
 pub(crate) fn to_message(registry: &str, login: &Login) -> Result<v1::RegistryLogin> {

@@ -2,8 +2,8 @@
 //!
 //! Pure: the current time is an argument.
 
-use shoal_core::{
-    model::{CpuNanos, WallTime},
+use shoal_core::model::{
+    CpuNanos, WallTime,
     syntax::{self, parse_scaled},
 };
 use std::time::Duration;

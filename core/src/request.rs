@@ -14,12 +14,14 @@ mod automation_warnings;
 mod backup_store;
 mod cluster;
 mod cluster_backup;
+pub mod confinement;
 mod container;
 mod ended_backups;
 pub(crate) mod endpoint;
 mod floating;
 mod hook;
 mod implicit;
+pub mod limits;
 mod manager;
 mod mirror;
 mod network;
@@ -28,6 +30,7 @@ mod pause;
 mod payload;
 mod previous_spec;
 pub(crate) mod privileges;
+pub mod rejection;
 mod rename_warnings;
 mod replicas;
 mod route_conflicts;
@@ -42,23 +45,22 @@ mod tests;
 mod transaction;
 mod trust;
 mod user;
+pub mod validate;
 mod volume_operation;
 mod volume_owners;
 mod volume_record;
 mod volumes;
 
 use crate::{
-    allocator::TableProgress,
-    mirror::placement::Probes,
+    data::mirror::placement::Probes,
     model::{
         Availability, Cluster, ClusterSpec, IdGen, Labels, ManagerStatus, NetworkId, NetworkSpec, Node,
         NodeId, NodeSpec, PayloadContent, PayloadId, PayloadKind, PayloadSpec, Role, ServiceId, ServiceSpec,
         StackId, StackSpec, Timestamp, Version, WallTime,
     },
-    rejection::{Rejection, RejectionCode},
-    resolve::ContainerScope,
-    store::{Change, StoreView, format},
-    transfer::NodeContainers,
+    plan::allocator::TableProgress,
+    request::rejection::{Rejection, RejectionCode},
+    store::{Change, StoreView, format, resolve::ContainerScope, transfer::NodeContainers},
 };
 pub use alert::AlertChange;
 pub use automation::{AutomationChange, JobAction};
@@ -426,7 +428,7 @@ pub fn plan(
     privileges::check(view, &changes)?;
     replicas::check(view, &changes)?;
     route_conflicts::check(view, &after, &changes)?;
-    crate::upgrade::check_limits(view, &changes)?;
+    crate::plan::upgrade::check_limits(view, &changes)?;
     hook::check_references(view, &after)?;
     affinity_conflicts::check(view, &after, &changes)?;
     second_writers::check(view, &after, request, &changes)?;
@@ -503,7 +505,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::RecordClusterBackup { store, report } => cluster_backup::record(tx, store, report),
         Request::ResumeCluster => cluster_backup::resume(tx),
         Request::FinalizeUpgrade => {
-            crate::upgrade::check_finalize(tx.base(), tx.version).map(|()| Response::Done)
+            crate::plan::upgrade::check_finalize(tx.base(), tx.version).map(|()| Response::Done)
         }
         Request::Bootstrap { cluster, node } => cluster::bootstrap(tx, cluster, node),
         Request::AddNode {

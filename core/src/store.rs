@@ -4,15 +4,24 @@
 //! deterministic and infallible, so members that have applied the same log have the same state and digest.
 //! The store never plans, validates or reads a clock.
 
+pub mod check;
 mod digest;
 mod entry;
 mod export;
 pub mod format;
+pub mod node_identity;
+pub mod node_scope;
 mod numbers;
 mod object;
+pub mod registry;
+pub mod resolve;
+pub mod restore;
+pub mod stack_history;
 mod tables;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
+pub mod user_scope;
 mod view;
 
 pub use digest::DIGEST_VERSION;

@@ -27,8 +27,7 @@ use shoal_core::{
         Labels, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, Role, Timestamp,
     },
     request::Request,
-    store::ENTRY_VERSION,
-    transfer::NodeContainers,
+    store::{ENTRY_VERSION, transfer::NodeContainers},
 };
 use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec};
 use std::{

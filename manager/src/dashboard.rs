@@ -6,7 +6,7 @@ use crate::{
 };
 use http::Extensions;
 use shoal_api::convert::Details;
-use shoal_core::routes::{PROXY_USER, dashboard_host};
+use shoal_core::routing::routes::{PROXY_USER, dashboard_host};
 use shoal_dashboard::{Authenticator, Dashboard, Grant};
 use std::{
     convert::Infallible,

@@ -21,10 +21,9 @@ pub(crate) use project_files::retain_project_files;
 pub(crate) use replicator::{CopyTargets, ImageReplicator};
 
 use shoal_core::{
+    data::volumes::holds::incoming_tasks,
     model::{NodeId, NodeState, Revision, Task, TaskId, TaskState},
-    node_scope::is_node_scoped,
-    store::StoreView,
-    volumes::holds::incoming_tasks,
+    store::{StoreView, node_scope::is_node_scoped},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -37,7 +36,7 @@ pub(crate) fn task_needing(view: &StoreView, node: &NodeId, image: &str) -> Opti
     let mut tasks = view
         .tasks_on_node(node)
         .chain(incoming_tasks(view, node))
-        .chain(shoal_core::mirror::placement::standby_tasks(view, node));
+        .chain(shoal_core::data::mirror::placement::standby_tasks(view, node));
     let task = tasks
         .find(|task| is_current(task) && !is_node_scoped(view, task) && task_uses_image(view, task, image))?;
     Some(task.id.clone())

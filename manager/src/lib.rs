@@ -4,28 +4,19 @@
 //! and owns the sockets, disk and clocks.
 
 pub mod access;
-mod acme;
-mod alerts;
 mod audit;
 pub mod authority;
-mod autoscaler;
-pub mod backup;
 pub mod bootstrap;
 pub mod crash;
 mod dashboard;
 mod dedicated;
 pub mod driver;
-mod floating;
-mod hooks;
 mod http_client;
 mod images;
 mod joining;
-mod leader_tasks;
+pub mod leader;
 pub mod manager;
-mod membership;
-mod mirrors;
 mod node_events;
-pub mod problems;
 pub mod recover;
 pub mod resolver;
 pub mod restore;
@@ -39,13 +30,12 @@ mod testing;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod volumes;
 
-pub use acme::route_certificates;
 pub use audit::audit_socket_call;
 pub use bootstrap::{BootstrapConfig, BootstrapError, BootstrappedCluster, PoolsError, RequestedPools};
 pub use joining::prepare_joining;
+pub use leader::acme::route_certificates;
+pub use leader::membership::Discovery;
 pub use manager::{Manager, ManagerConfig, StartError};
-pub use membership::Discovery;
 pub use resolver::{ImageResolver, ResolveError, ResolvedImage};
 pub use shoal_machine::StopReason;

@@ -13,18 +13,21 @@ pub(crate) use open::{open, own_identity};
 
 use crate::{
     access::AccessGuard,
-    acme::Renewals,
-    alerts::AlertSender,
     audit::{AuditLog, AuditMember},
     authority::{CertificateAuthority, RootRotator},
-    backup::{self, ClusterBackups, ImageCollector},
     bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
     dedicated::DedicatedThread,
     driver::{self, DriverConfig, DriverExit, DriverHandle},
-    floating::AddressKeeper,
     images::{CopyTargets, ImageFinder, ImageReplicator, retain_project_files},
-    leader_tasks::supervise,
-    membership::{Announcer, Discovery, MembershipReconciler},
+    leader::{
+        acme::Renewals,
+        alerts::AlertSender,
+        backup::{self, ClusterBackups, ImageCollector},
+        floating::AddressKeeper,
+        membership::{Announcer, Discovery, MembershipReconciler},
+        supervise,
+        volumes::VolumeRunner,
+    },
     resolver::ImageResolver,
     routing::{LeaderRouter, NodeRouter, RelayReceiver, Router},
     server::{self, Connection},
@@ -32,7 +35,6 @@ use crate::{
     storage::{ClusterKey, StorageError},
     streams::{PeerManagers, StreamBroker},
     transport::{ManagerAddresses, Outbox, RAFT_PROTOCOL, Transport},
-    volumes::VolumeRunner,
 };
 use mount::{ServiceDeps, build_services, guard_with_dashboard};
 use shoal_api::{
@@ -342,7 +344,7 @@ impl Manager {
             }
         };
         if let Ok(DriverExit::Storage(error)) = &exit {
-            crate::alerts::report_storage_failure(
+            crate::leader::alerts::report_storage_failure(
                 &self.components.handle.view(),
                 &shoal_core::error_chain(error),
             )

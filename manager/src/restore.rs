@@ -5,13 +5,13 @@
 
 use crate::{
     authority::cfssl,
-    backup::{
+    bootstrap::{self, BootstrapError, MEMBER_VERSION, MemberInfo, pools},
+    driver::wall_now,
+    leader::backup::{
         ArchiveError, SavedImage,
         archive::{self, Manifest, STATE_FILE},
         backups_in, blocking, run_job,
     },
-    bootstrap::{self, BootstrapError, MEMBER_VERSION, MemberInfo, pools},
-    driver::wall_now,
     recover::write_snapshot,
     storage::{ClusterKey, Storage, StorageOwner, WrappingKey},
 };
@@ -22,14 +22,13 @@ use shoal_api::{
     storage::{StorageError as SnapshotError, decode_snapshot, encode_snapshot},
 };
 use shoal_core::{
+    data::volumes::history::{self, BackupQuery, Candidates, History},
     model::{
         Availability, BackupStore, CLUSTER_REPOSITORY, Cluster, ClusterId, ExternalCa, Hold, IdGen, NodeId,
         Repository, RestorePoint, Role, SecretText, StoreLocation, WallTime,
     },
-    rejection::Rejection,
-    restore,
-    store::{ImportError, Store},
-    volumes::history::{self, BackupQuery, Candidates, History},
+    request::rejection::Rejection,
+    store::{ImportError, Store, restore},
 };
 use shoal_data_protocol::{DataProgram, Job, JobError};
 use shoal_machine::SavedSnapshot;

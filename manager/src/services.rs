@@ -34,7 +34,7 @@ use shoal_api::{
 };
 use shoal_core::{
     model::{Cluster, ClusterStatus, PayloadContent, PayloadVersion},
-    rejection::Rejection,
+    request::rejection::Rejection,
     store::Object,
 };
 use shoal_machine::{ProposeError, ReadError};

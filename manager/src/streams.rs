@@ -24,7 +24,7 @@ use shoal_api::{
     convert::{Details, HINT_RETRY, refusal_details, status},
     v1::ErrorCode,
 };
-use shoal_core::rejection::Rejection;
+use shoal_core::request::rejection::Rejection;
 use tonic::Status;
 
 /// Converts a rejection from core to a gRPC status.

@@ -16,7 +16,7 @@ use shoal_api::convert::{self, Details, Malformed, error_details, status};
 use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
 use shoal_core::error_chain;
 use shoal_core::model::{Availability, ClusterSpec, host_of};
-use shoal_core::validate;
+use shoal_core::request::validate;
 use shoal_manager::restore::RestoreError;
 use shoal_manager::{BootstrapError, RequestedPools};
 use std::net::{IpAddr, SocketAddr};

@@ -7,9 +7,9 @@ use crate::dirs::{NodeDirs, NodeDirsError};
 use crate::docker_api;
 use futures::{StreamExt, stream};
 use shoal_agent_runtime::{ContainerState, ContainerStatus, OpenError, RemoveError, Runtime, Signal};
-use shoal_worker::docker_socket::DockerSocket;
-use shoal_worker::stop_hooks::StopHooks;
-use shoal_worker::stop_order;
+use shoal_worker::tasks::docker_socket::DockerSocket;
+use shoal_worker::tasks::stop_hooks::StopHooks;
+use shoal_worker::tasks::stop_order;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     }
     let dirs = NodeDirs::acquire(config)?;
     let runtime = dirs.open_runtime(config).await?;
-    shoal_worker::proxy::kill_all(&config.run_dir).await;
+    shoal_worker::network::proxy::kill_all(&config.run_dir).await;
     remove_with_hooks(&runtime, &StopHooks::load(&config.state("worker"))).await?;
     if purge {
         // Remove the volumes through the runtime before deleting the state directory. A volume may have

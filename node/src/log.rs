@@ -60,7 +60,7 @@ impl<W: Write> Write for OneLine<W> {
             .trim_end_matches('\n')
             .replace('\n', "\\n")
             .replace('\r', "\\r");
-        shoal_worker::recent_log::record(&text);
+        shoal_worker::local::recent_log::record(&text);
         self.0.write_all((text + "\n").as_bytes())?;
         Ok(event.len())
     }

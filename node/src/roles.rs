@@ -44,7 +44,7 @@ use shoal_manager::restore::RestoreError;
 use shoal_manager::{BootstrapError, RequestedPools, StartError};
 use shoal_overlay_net::{NetConfig, NetStatus};
 use shoal_worker::WorkerError;
-use shoal_worker::events::NodeEvents;
+use shoal_worker::local::events::NodeEvents;
 use shoal_worker::local::{LocalService, WorkerView};
 use start::RunningRoles;
 use std::net::{IpAddr, SocketAddr};

@@ -12,6 +12,7 @@ mod current_worker;
 mod data;
 mod details;
 mod disk_usage;
+pub mod events;
 mod files;
 mod forward;
 mod images;
@@ -23,10 +24,12 @@ mod operations;
 mod origin;
 mod progress;
 mod project;
+pub mod recent_log;
 mod removal;
 mod stats;
 mod stopping;
 mod target;
+pub(crate) mod usage;
 mod view;
 mod volumes;
 
@@ -35,8 +38,8 @@ pub(crate) use images::read_blob;
 pub use view::{NodeFacts, WorkerView};
 pub(crate) use volumes::is_anonymous;
 
-use crate::events::{EventStream, NodeEvents};
-use crate::streams::direct;
+use crate::local::events::{EventStream, NodeEvents};
+use crate::session::streams::direct;
 use context::ContextKeyCache;
 use futures::stream::BoxStream;
 use shoal_agent_runtime::Runtime;
@@ -127,7 +130,7 @@ impl Local for LocalService {
 
     async fn probe_mirror(&self, request: Request<v1::ProbeMirrorRequest>) -> RpcResult<v1::MirrorProbe> {
         Ok(Response::new(
-            crate::mirrors::probe(&self.runtime, request.into_inner().names)
+            crate::data::mirrors::probe(&self.runtime, request.into_inner().names)
                 .await
                 .into(),
         ))
@@ -136,7 +139,7 @@ impl Local for LocalService {
     async fn node_usage(&self, request: Request<v1::NodeUsageRequest>) -> RpcResult<v1::NodeUsageResponse> {
         let latest = self.worker.borrow().as_ref().map(|worker| worker.usage.latest());
         let host = if request.get_ref().host {
-            crate::usage::of_host(self.runtime.clone()).await
+            usage::of_host(self.runtime.clone()).await
         } else {
             None
         };
@@ -568,12 +571,12 @@ impl Local for LocalService {
     ) -> RpcResult<v1::CheckAddressResponse> {
         let worker = self.worker.borrow().clone();
         Ok(Response::new(
-            crate::floating::check(worker, request.into_inner()).await,
+            crate::network::floating::check(worker, request.into_inner()).await,
         ))
     }
 
     async fn daemon_log(&self, _: Request<v1::DaemonLogRequest>) -> RpcResult<v1::DaemonLogResponse> {
-        Ok(Response::new(crate::recent_log::read()))
+        Ok(Response::new(recent_log::read()))
     }
 
     async fn info(&self, _: Request<v1::InfoRequest>) -> RpcResult<v1::InfoResponse> {

@@ -7,9 +7,12 @@
 
 mod admin;
 mod build_network;
+pub(crate) mod floating;
 mod hub;
 mod node_side;
 mod overlay;
+pub mod ports;
+pub mod proxy;
 mod status;
 mod translation;
 
@@ -26,7 +29,7 @@ pub(crate) use translation::RoutedServices;
 #[cfg(test)]
 pub(crate) use translation::{difference, full_diff};
 
-use crate::assignment::AssignedTask;
+use crate::tasks::assignment::AssignedTask;
 use shoal_core::model::NetworkMode;
 
 /// Returns whether the task has its own network interfaces, rather than the host's network, another

@@ -4,22 +4,28 @@
 //! Only one report message is in flight at a time; later changes are merged into the next. After
 //! `CUT_OFF_AFTER` without a session, the worker acts autonomously (`Connectivity::CutOff`).
 
+pub mod board;
 pub(crate) mod cloned;
 mod conversation;
+pub(crate) mod convert;
+pub mod dial;
+pub mod membership;
+pub(crate) mod needs;
+pub(crate) mod streams;
 pub(crate) mod thread;
 
-use crate::assignment::AssignmentUpdate;
-use crate::assignment::Position;
-use crate::board::Board;
-use crate::dial::{Backoff, Dial};
-use crate::membership::Membership;
-use crate::streams::ServeStreams;
-use crate::supervisor::SupervisorMessage;
-use crate::task::Connectivity;
+use crate::session::board::Board;
+use crate::session::dial::{Backoff, Dial};
+use crate::session::membership::Membership;
+use crate::session::streams::ServeStreams;
+use crate::tasks::assignment::AssignmentUpdate;
+use crate::tasks::assignment::Position;
+use crate::tasks::supervisor::SupervisorMessage;
+use crate::tasks::task::Connectivity;
 use conversation::{Session, SessionOutcome};
-use shoal_core::dispatcher::{NetworkTables, TablesDiff};
 use shoal_core::error_chain;
 use shoal_core::model::NodeDescription;
+use shoal_core::plan::dispatcher::{NetworkTables, TablesDiff};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};

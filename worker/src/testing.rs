@@ -1,6 +1,6 @@
 //! Shared fixtures for this crate's tests.
 
-use crate::assignment::{AssignedTask, TaskProgress};
+use crate::tasks::assignment::{AssignedTask, TaskProgress};
 use shoal_core::model::{
     ContainerSpec, DesiredState, IdGen, NetworkMode, ServiceId, Slot, TaskId, TaskSpec, TaskState,
 };
@@ -50,14 +50,14 @@ pub(crate) fn linked(number: u32) -> AssignedTask {
 
 /// Concise builders for network tables.
 pub(crate) mod network {
-    use crate::assignment::Position;
-    use shoal_core::dispatcher::{
-        NetworkTables, TableEndpoint, TableNames, TableNetwork, TablePlacement, TableService,
-        TableServiceNetwork, TablesDiff,
-    };
+    use crate::tasks::assignment::Position;
     use shoal_core::model::{
         Addresses, Attachment, IdGen, NetworkId, NodeId, PortMode, Protocol, PublishedPort, ServiceId, Slot,
         TaskId,
+    };
+    use shoal_core::plan::dispatcher::{
+        NetworkTables, TableEndpoint, TableNames, TableNetwork, TablePlacement, TableService,
+        TableServiceNetwork, TablesDiff,
     };
     use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -260,8 +260,8 @@ pub(crate) mod overlay {
     use super::network::{at, node};
     use crate::network::{HubConfig, NetworkHub, NodeNetConfig, Overlay};
     use futures::future::BoxFuture;
-    use shoal_core::dispatcher::NetworkTables;
     use shoal_core::model::TaskId;
+    use shoal_core::plan::dispatcher::NetworkTables;
     use shoal_overlay_net::desired::{Desired, Endpoint, EndpointId, Tables};
     use shoal_overlay_net::wireguard::{Kind, PublicKey};
     use shoal_overlay_net::{ApplyError, AttachError, Findings, KernelError, MeshStatus, NetStatus};

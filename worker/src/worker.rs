@@ -1,32 +1,32 @@
 //! The worker's public entry point: assembles, starts and stops its components.
 
-use crate::board::Board;
-use crate::clients::AttachedClients;
 use crate::crash;
-use crate::dial::Dial;
-use crate::disk::{Disk, DiskError, StoredState};
-use crate::docker_socket::DockerSocket;
-use crate::events::NodeEvents;
-use crate::image_gc::ImageLimits;
-use crate::image_server::ImageServer;
+use crate::data::storage::{DiskMaintenance, Storage};
+use crate::data::volumes;
+use crate::images::image_gc::ImageLimits;
+use crate::images::image_server::ImageServer;
+use crate::local::events::NodeEvents;
 use crate::local::{LocalService, NodeFacts, WorkerView};
-use crate::membership::Membership;
-use crate::name::task_of;
+use crate::network::proxy;
 use crate::network::{
     HostState, HubConfig, NetworkHub, NodeNetConfig, Overlay, PortConflicts, cdi_devices, encryption,
     has_links, update_description, watch_host,
 };
-use crate::node_runtime::NodeRuntime;
-use crate::pauses::PausedContainers;
-use crate::payloads::PayloadCache;
-use crate::proxy;
-use crate::runtime::TaskRuntime;
+use crate::session::board::Board;
+use crate::session::dial::Dial;
+use crate::session::membership::Membership;
+use crate::session::streams::Streams;
 use crate::session::{self, Contact, LeaveState, SessionContext, cloned::keep_open_unless_cloned};
-use crate::storage::{DiskMaintenance, Storage};
-use crate::streams::Streams;
-use crate::supervisor::{Supervisor, SupervisorConfig};
-use crate::task::{Connectivity, ExistingContainer, Failure};
-use crate::volumes;
+use crate::tasks::clients::AttachedClients;
+use crate::tasks::disk::{Disk, DiskError, StoredState};
+use crate::tasks::docker_socket::DockerSocket;
+use crate::tasks::name::task_of;
+use crate::tasks::node_runtime::NodeRuntime;
+use crate::tasks::pauses::PausedContainers;
+use crate::tasks::payloads::PayloadCache;
+use crate::tasks::runtime::TaskRuntime;
+use crate::tasks::supervisor::{Supervisor, SupervisorConfig};
+use crate::tasks::task::{Connectivity, ExistingContainer, Failure};
 use futures::future::BoxFuture;
 use shoal_agent_runtime::volumes::VolumeError;
 use shoal_agent_runtime::{ContainerId, Runtime};
@@ -149,7 +149,7 @@ impl Worker {
         let (disk, stored) = open_disk(config.state_dir.clone()).await?;
         crash::reached("worker.open.1-disk-read");
         let (membership, member) = watch::channel(Membership::default());
-        let mirrors = Arc::new(crate::mirrors::MirrorContext {
+        let mirrors = Arc::new(crate::data::mirrors::MirrorContext {
             node: config.node.clone(),
             runtime: runtime.clone(),
             dial: Arc::clone(&dial),
@@ -157,9 +157,11 @@ impl Worker {
             membership: member.clone(),
             storage: std::sync::OnceLock::new(),
         });
-        let mirroring = AbortOnDropHandle::new(tokio::spawn(crate::mirrors::supervise(Arc::clone(&mirrors))));
+        let mirroring = AbortOnDropHandle::new(tokio::spawn(crate::data::mirrors::supervise(Arc::clone(
+            &mirrors,
+        ))));
         if stored.follows_older_release {
-            crate::ledger::DataLedger::new(&runtime).catch_up().await;
+            crate::data::ledger::DataLedger::new(&runtime).catch_up().await;
         }
         let description = watch::Sender::new(describe(&runtime, &config).await?);
         let storage = Storage::open(&config, &runtime, &dial, &description).await?;
@@ -193,8 +195,8 @@ impl Worker {
         });
         let (proxy_metrics, proxying) = proxy::spawn(&config, &network, &dial, &contacted, &member);
         let (usage, sampling) =
-            crate::usage::spawn(&runtime, &board, &proxy_metrics, network.routed_services());
-        let probing = crate::disk_health::monitor(config.facts.state_dir.clone(), description.clone());
+            crate::local::usage::spawn(&runtime, &board, &proxy_metrics, network.routed_services());
+        let probing = crate::data::disk_health::monitor(config.facts.state_dir.clone(), description.clone());
         let view = WorkerView {
             board: Arc::clone(&board),
             clients,

@@ -10,9 +10,9 @@ pub use process::{Listeners, ProxyPaths, ProxyProcess};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use shoal_core::{
-    dispatcher::TableCanary,
     model::{HttpRoute, RouteProtocol, ServiceId, Slot, Timestamp},
-    routes::{MovedPort, ProxyConfig},
+    plan::dispatcher::TableCanary,
+    routing::routes::{MovedPort, ProxyConfig},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,11 +3,11 @@
 use super::codecs::{OmitDefault, UnspecifiedIsDefault};
 use crate::v1;
 use shoal_core::{
-    autoscaler::{LoadQuery, LoadSample},
     model::{
         Affinity, AutomationSpec, AutomationStatus, AutoscaleSpec, CronSchedule, JobRun, JobSchedule,
         JobStatus, Overlap, RebalanceStatus, ReplicaMove, RunState, ScaleStep, SkippedRun, TaskId,
     },
+    plan::autoscaler::{LoadQuery, LoadSample},
     request::JobAction,
 };
 

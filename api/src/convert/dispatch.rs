@@ -6,8 +6,8 @@
 use super::{Malformed, codecs::OmitDefault, decode};
 use crate::{limits, v1};
 use prost::Message;
-use shoal_core::dispatcher::{Assignments, Position, TablesDiff, TaskAssignment, TaskReport};
-use shoal_core::volumes::writers::WriterLimits;
+use shoal_core::data::volumes::writers::WriterLimits;
+use shoal_core::plan::dispatcher::{Assignments, Position, TablesDiff, TaskAssignment, TaskReport};
 use std::mem;
 
 /// Maximum number of parts of one assignment. Ample for 100,000 tasks in full batches.

@@ -6,7 +6,7 @@
 use super::Malformed;
 use crate::v1;
 use prost::Message;
-use shoal_core::rejection::{FieldError, Rejection, RejectionCode};
+use shoal_core::request::rejection::{FieldError, Rejection, RejectionCode};
 use tonic::{Code, Status};
 
 /// The hint for errors that the client can simply retry.

@@ -2,7 +2,7 @@
 
 use crate::v1;
 use shoal_core::{
-    mirror::{placement::Probe, record::Proposal},
+    data::mirror::{placement::Probe, record::Proposal},
     model::{CopyReport, CopyState, Generation, Handover, Mirror, MirrorCopy, MirrorPhase},
 };
 

@@ -5,8 +5,8 @@
 use super::{Malformed, Wire, decode};
 use crate::v1;
 use shoal_core::{
-    dispatcher::Position,
     model::WallTime,
+    plan::dispatcher::Position,
     store::{Event, EventKind, Object, ObjectKey, ObjectKind},
 };
 

@@ -3,13 +3,13 @@
 use super::codecs::{OmitDefault, OrDefault, UnspecifiedIsDefault};
 use crate::v1;
 use shoal_core::{
-    dispatcher::TableCanary,
     model::{
         AcmeAccount, AcmeOrder, CanarySpec, CanaryStatus, FloatingAddress, FloatingSpec, HostCertificate,
         HttpRoute, IssuedCertificate, NetworkProbe, PathMatch, RouteOptions, RouteProtocol, RoutingOptions,
         RoutingSettings, RoutingSpec,
     },
-    routes::MovedPort,
+    plan::dispatcher::TableCanary,
+    routing::routes::MovedPort,
 };
 
 same_variants!(RouteProtocol, v1::RouteProtocol, Http1, H2c, Https);

@@ -4,9 +4,8 @@
 
 use crate::v1;
 use shoal_core::{
-    containers::ContainerPhase,
-    model::{StandaloneSpec, StopOptions},
-    transfer::{ExportedContainer, NodeContainers},
+    model::{StandaloneSpec, StopOptions, containers::ContainerPhase},
+    store::transfer::{ExportedContainer, NodeContainers},
 };
 
 same_variants!(

@@ -7,11 +7,11 @@ use super::codecs::{EmptyIsNone, Or};
 use crate::v1;
 use ipnet::IpNet;
 use shoal_core::{
-    dispatcher::{
+    model::{NetworkId, NodeId, PublishedPort, ServiceId, TaskId},
+    plan::dispatcher::{
         TableEndpoint, TableNames, TableNetwork, TableNode, TablePlacement, TableService,
         TableServiceNetwork, TableUnderlay, TablesDiff,
     },
-    model::{NetworkId, NodeId, PublishedPort, ServiceId, TaskId},
 };
 
 wire_struct!(TablesDiff <=> v1::TablesDiff {

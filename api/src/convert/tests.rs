@@ -13,9 +13,9 @@ use draw::ValueGen;
 use proptest::prelude::*;
 use prost::Message;
 use shoal_core::{
-    dispatcher::{Assignments, Position, TablesDiff, TaskAssignment, TaskReport},
     model::{AddressPools, EndpointMode, NetworkMode, ServiceEndpoint},
-    rejection::{Rejection, RejectionCode},
+    plan::dispatcher::{Assignments, Position, TablesDiff, TaskAssignment, TaskReport},
+    request::rejection::{Rejection, RejectionCode},
     store::{Change, ENTRY_VERSION, Object, ObjectKey},
 };
 

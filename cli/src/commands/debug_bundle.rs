@@ -12,7 +12,7 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt as _, stream};
 use shoal_api::v1;
-use shoal_core::problems::redact;
+use shoal_core::report::problems::redact;
 use std::{fs::File, path::PathBuf, time::Duration};
 
 /// The wait for one part, and the number of nodes that are read at a time.

@@ -15,7 +15,7 @@ use crate::{
 use anyhow::Result;
 use serde_json::{Value, json};
 use shoal_api::v1::{self, events_response::Response};
-use shoal_core::{events::EventFilter, model::WallTime};
+use shoal_core::{model::WallTime, report::events::EventFilter};
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},

@@ -10,7 +10,7 @@ use super::{
 };
 use shoal_core::{
     model::{REMOVE_AT_END, Slot, Task, TaskId, TaskState, UpdateState, WaitOwner},
-    restart,
+    plan::restart,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

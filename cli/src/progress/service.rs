@@ -7,7 +7,7 @@
 use super::task::{is_done, is_on_down_node};
 use shoal_core::{
     model::{DesiredState, Mode, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateState},
-    restart,
+    plan::restart,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

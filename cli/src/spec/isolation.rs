@@ -12,8 +12,8 @@ use super::{
 };
 use crate::complete::keywords;
 use clap::Args;
-use shoal_core::{
-    model::{ContainerSpec, GpuChoice, GpuRequest, IpcMode, MacAddress},
+use shoal_core::model::{
+    ContainerSpec, GpuChoice, GpuRequest, IpcMode, MacAddress,
     seccomp::Seccomp,
     syntax::{self, DeviceRef, SecurityOpt, decode, is_device_permissions},
 };

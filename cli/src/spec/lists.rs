@@ -19,8 +19,8 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use clap::Args;
+use shoal_core::model::syntax::{CommentStyle, route::parse_route};
 use shoal_core::model::{DnsSpec, HttpRoute, Labels, Mount, Preference, ServiceSpec, Ulimit};
-use shoal_core::syntax::{CommentStyle, route::parse_route};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,

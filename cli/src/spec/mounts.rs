@@ -3,8 +3,8 @@
 //! clap calls them, so an invalid value is a usage error before the daemon is contacted.
 
 use super::values::{Pair, parse_pair, split_csv};
+use shoal_core::model::syntax::{VolumeFields, VolumeOptions};
 use shoal_core::model::{BindRecursive, Bytes, Labels, Mount, MountSource, Propagation, VolumeDriver};
-use shoal_core::syntax::{VolumeFields, VolumeOptions};
 use std::path::{Component, PathBuf};
 
 /// Parses `type=bind|volume|tmpfs|image,source=…,target=…,readonly,…`. The default type is `volume`.

@@ -5,9 +5,11 @@
 //! allocated.
 
 use shoal_core::{
-    limits::MAX_PORTS,
-    model::{PortMode, PublishedPort},
-    syntax::{PortError, PortFields},
+    model::{
+        PortMode, PublishedPort,
+        syntax::{PortError, PortFields},
+    },
+    request::limits::MAX_PORTS,
 };
 use std::net::IpAddr;
 

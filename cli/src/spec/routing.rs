@@ -1,8 +1,8 @@
 //! The flags for routes, the clients of published ports, canaries, and HTTP and TCP health checks.
 
 use clap::Args;
-use shoal_core::{
-    model::{CanarySpec, HttpRoute, NetworkProbe, PortSource, ServiceSpec},
+use shoal_core::model::{
+    CanarySpec, HttpRoute, NetworkProbe, PortSource, ServiceSpec,
     syntax::route::{parse_percent, parse_promotion, parse_route},
 };
 

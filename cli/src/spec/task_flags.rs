@@ -14,10 +14,10 @@ use super::{
 };
 use crate::units::{parse_cpus, parse_duration};
 use clap::Args;
+use shoal_core::model::syntax::{UnclosedQuote, WordStyle, split_words};
 use shoal_core::model::{
     Bytes, CpuNanos, EndpointMode, HealthCheck, HealthTest, Mode, RestartCondition, ServiceSpec,
 };
-use shoal_core::syntax::{UnclosedQuote, WordStyle, split_words};
 use std::time::Duration;
 
 #[derive(Clone, Debug, Default, Args)]

@@ -10,7 +10,7 @@ use crate::{
 use serde_json::{Value, json};
 use shoal_core::{
     model::{Payload, PayloadKind, WallTime},
-    registry::login_registry,
+    store::registry::login_registry,
 };
 use shoal_docker_json::{Dialect, payload};
 

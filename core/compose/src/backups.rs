@@ -57,7 +57,7 @@ pub(crate) fn policy(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Backu
         }
         return None;
     }
-    for error in shoal_core::validate::backup::check_policy(&field.path, &policy) {
+    for error in shoal_core::request::validate::backup::check_policy(&field.path, &policy) {
         reader.error(&Field::new(field.node, error.field), error.message);
     }
     Some(policy).filter(|_| !reader.report.has_error_within(&field.path))

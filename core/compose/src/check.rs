@@ -6,7 +6,7 @@ use crate::{
     report::Report,
     tree::{Location, Node, Value},
 };
-use shoal_core::{model::StackSpec, validate};
+use shoal_core::{model::StackSpec, request::validate};
 
 /// Maximum errors to report, since locating each one searches the services.
 const MAX_ERRORS: usize = 200;

@@ -10,9 +10,8 @@ use crate::{
     tree::Value,
 };
 use shoal_core::{
-    model::{NetworkMode, ServiceSpec, StackSpec},
-    task_labels::CONTAINER_NAME_LABEL,
-    validate::is_container_name,
+    model::{NetworkMode, ServiceSpec, StackSpec, task_labels::CONTAINER_NAME_LABEL},
+    request::validate::is_container_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -32,9 +32,11 @@ use crate::{
 };
 use environment::{Environment, PROJECT_NAME};
 use shoal_core::{
-    limits,
-    model::{ServiceSpec, StackSpec},
-    syntax::{CommentStyle, decode_with_comments},
+    model::{
+        ServiceSpec, StackSpec,
+        syntax::{CommentStyle, decode_with_comments},
+    },
+    request::limits,
 };
 use sources::{FileContext, FileResolver};
 use std::cell::RefCell;

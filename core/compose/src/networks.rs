@@ -9,10 +9,7 @@ use crate::{
     tree::Value,
 };
 use ipnet::IpNet;
-use shoal_core::{
-    model::{NetworkDriver, NetworkSpec, StackNetwork, StackSpec},
-    syntax::nearest,
-};
+use shoal_core::model::{NetworkDriver, NetworkSpec, StackNetwork, StackSpec, syntax::nearest};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,

@@ -6,7 +6,7 @@
 mod tests;
 
 use shoal_core::{
-    host_paths,
+    data::host_paths,
     model::{ContainerSpec, Labels, ServiceSpec, StackSpec},
 };
 

@@ -9,8 +9,8 @@ use crate::{
     report::Report,
     tree::{Entry, Location, Node, Value},
 };
-use shoal_core::{
-    model::{Bytes, CpuNanos},
+use shoal_core::model::{
+    Bytes, CpuNanos,
     syntax::{nearest, parse_duration, parse_scaled},
 };
 use std::{collections::BTreeMap, str::FromStr, time::Duration};

@@ -39,12 +39,9 @@ use deploy::Deploy;
 use environment::Environment;
 use limits::ResourceSettings;
 use network::NetworkKeys;
-use shoal_core::{
-    model::{
-        Addresses, AutomationSpec, BackupHooks, ContainerSpec, Labels, Mode, ModeKind, RestartCondition,
-        RestartPolicy, RoutingSpec, ServiceSpec, TaskSpec,
-    },
-    syntax::nearest,
+use shoal_core::model::{
+    Addresses, AutomationSpec, BackupHooks, ContainerSpec, Labels, Mode, ModeKind, RestartCondition,
+    RestartPolicy, RoutingSpec, ServiceSpec, TaskSpec, syntax::nearest,
 };
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -20,7 +20,7 @@ use precedence::{Scheme, Verdict};
 use router::RouteKeys;
 use rule::Pattern;
 use setup::Setup;
-use shoal_core::routes::MAX_ROUTES;
+use shoal_core::routing::routes::MAX_ROUTES;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The options of a router, a service or a middleware. Keys are in lower case, since Traefik ignores their case.

@@ -12,7 +12,7 @@ use crate::{
     settings::HealthCheck,
     words::{first_word, is_blank, json_list, plain_words, quoted_words, split_flags},
 };
-use shoal_core::syntax::{nearest, parse_duration};
+use shoal_core::model::syntax::{nearest, parse_duration};
 use std::time::Duration;
 
 const INSTRUCTIONS: [&str; 18] = [

@@ -193,7 +193,7 @@ impl<'p> Evaluation<'p> {
             }
             Instruction::StopSignal(signal) => {
                 let signal = self.expander().word(signal)?;
-                if !shoal_core::validate::signal(&signal).is_empty() {
+                if !shoal_core::request::validate::signal(&signal).is_empty() {
                     return Err(format!(
                         "expected a signal such as SIGQUIT or 3, found {}",
                         quote(&signal)

@@ -8,7 +8,7 @@ use crate::{
     glob::PathPattern,
     path,
 };
-use shoal_core::syntax::{CommentStyle, decode_with_comments};
+use shoal_core::model::syntax::{CommentStyle, decode_with_comments};
 
 /// Maximum number of patterns. Every path is compared with every pattern.
 pub const MAX_PATTERNS: usize = 10_000;

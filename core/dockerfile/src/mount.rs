@@ -10,7 +10,7 @@ use crate::{
     path,
     plan::Source,
 };
-use shoal_core::syntax::nearest;
+use shoal_core::model::syntax::nearest;
 
 /// A mount of a RUN step.
 #[derive(Clone, Debug, PartialEq, Eq)]

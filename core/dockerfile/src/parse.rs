@@ -10,7 +10,7 @@ use crate::{
     lines::{DEFAULT_ESCAPE, Statement, split_statements},
     words::{first_word, plain_words, split_flags},
 };
-use shoal_core::syntax::{CommentStyle, decode_with_comments};
+use shoal_core::model::syntax::{CommentStyle, decode_with_comments};
 
 /// A parsed Dockerfile. [`Dockerfile::plan`] selects the stages to build.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use crate::{
     platform::Platform,
     settings::StageSettings,
 };
-use shoal_core::syntax::nearest;
+use shoal_core::model::syntax::nearest;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The options of a build.

@@ -7,7 +7,7 @@ use super::{
     Bytes, CdiDevices, CgroupSettings, ConsoleSize, CpuNanos, Labels, MacAddress, NetworkProbe,
     PROJECT_SEED_LABEL, PayloadUse, Sandbox, project_digest,
 };
-use crate::seccomp::Seccomp;
+use crate::model::seccomp::Seccomp;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -5,7 +5,7 @@
 use super::transaction::PlanResult;
 use crate::{
     model::{Affinity, Service},
-    rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode},
     store::{Change, Object, StoreView},
 };
 use std::collections::{BTreeMap, BTreeSet};

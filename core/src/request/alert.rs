@@ -6,9 +6,9 @@ use super::{
 };
 use crate::{
     model::{AlertFormat, AlertReceiver, AlertSpec, Cluster},
-    rejection::{Rejection, RejectionCode},
+    plan::upgrade,
+    request::rejection::{Rejection, RejectionCode},
     store::{StoreView, format},
-    upgrade,
 };
 use std::collections::BTreeSet;
 

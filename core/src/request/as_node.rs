@@ -15,11 +15,12 @@ use super::{
 };
 use crate::{
     model::{NetworkSpec, NodeId, NodeState, Service, ServiceId, ServiceSpec},
-    node_scope,
-    rejection::{Rejection, RejectionCode},
-    resolve::{self, ContainerScope},
-    store::{ObjectKey, StoreView, format},
-    upgrade,
+    plan::upgrade,
+    request::rejection::{Rejection, RejectionCode},
+    store::{
+        ObjectKey, StoreView, format, node_scope,
+        resolve::{self, ContainerScope},
+    },
 };
 
 /// A node, and the objects that it may refer to.

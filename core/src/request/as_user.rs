@@ -6,12 +6,13 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    confinement::{Confinement, check_retention, check_stack, forbidden},
+    data::volumes::owners::{VolumeClaim, overlap},
     model::{Labels, STACK_LABEL, UserRights, UserRole},
-    resolve,
-    store::StoreView,
-    user_scope::{payload_stack, stack_name},
-    volumes::owners::{VolumeClaim, overlap},
+    request::confinement::{Confinement, check_retention, check_stack, forbidden},
+    store::{
+        StoreView, resolve,
+        user_scope::{payload_stack, stack_name},
+    },
 };
 
 pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> PlanResult<Response> {
@@ -55,7 +56,7 @@ pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> 
 /// Checks that only the operator's stacks use a volume, because its backup freezes all of its users.
 fn check_backup(view: &StoreView, rights: &UserRights, name: &str) -> PlanResult<()> {
     let mut claims = view.services().flat_map(|it| VolumeClaim::of_service(view, it));
-    if crate::user_scope::volume_filter(view, rights)(name)
+    if crate::store::user_scope::volume_filter(view, rights)(name)
         && claims.all(|it| rights.has_stack(&it.stack) || !overlap(&it.pattern, name))
     {
         return Ok(());

@@ -6,16 +6,13 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    canary,
     model::{
         AutomationStatus, JobSchedule, JobStatus, Mode, Overlap, RestartCondition, RunState, ScaleStep,
         Service, ServiceId, ServiceSpec, WallTime,
     },
-    orchestrator::sharing,
-    rebalancer,
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::{Change, Object},
+    plan::{canary, orchestrator::sharing, rebalancer},
+    request::rejection::{Rejection, RejectionCode},
+    store::{Change, Object, resolve},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]

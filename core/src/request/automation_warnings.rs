@@ -2,10 +2,11 @@
 
 use super::{Response, StackAction};
 use crate::{
-    constraint,
-    model::{Node, RestartCondition, Service},
-    orchestrator::{sharing, tasks::is_live},
-    scheduler::{affinity::AffinityRules, filter::cores, label_value},
+    model::{Node, RestartCondition, Service, constraint},
+    plan::{
+        orchestrator::{sharing, tasks::is_live},
+        scheduler::{affinity::AffinityRules, filter::cores, label_value},
+    },
     store::{Change, Object, StoreView},
 };
 use std::sync::Arc;

@@ -7,12 +7,14 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    limits::MAX_BACKUP_STORES,
+    data::volumes::backups::{check_store_exists, stack_policies},
     model::BackupStore,
-    rejection::{Rejection, RejectionCode},
+    request::{
+        limits::MAX_BACKUP_STORES,
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
     store::{ObjectKey, StoreView},
-    validate,
-    volumes::backups::{check_store_exists, stack_policies},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,14 +6,16 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
+    data::volumes::backups::check_store_exists,
     model::{
         Cluster, ClusterSpec, ENCRYPTED, INGRESS, IdGen, NetworkSpec, Node, RequestId, Role, Version,
         id::ID_LEN,
     },
-    rejection::{Rejection, RejectionCode},
+    request::{
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
     store::{Change, StoreView},
-    validate,
-    volumes::backups::check_store_exists,
 };
 use ipnet::Ipv6Net;
 use std::{collections::BTreeMap, net::Ipv6Addr};

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     model::{Backup, BackupPolicy, BackupStatus, Cluster, WallTime},
-    rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 

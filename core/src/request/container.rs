@@ -11,19 +11,26 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    constraint,
     model::{
         Availability, DesiredState, LiveLimits, Mode, NetworkUse, Node, NodeId, NodeState, PublishedPort,
         RestartCondition, RestartPolicy, Service, ServiceSpec, StandaloneSpec, StopOptions, Task, WaitCode,
+        constraint,
     },
-    orchestrator::{
-        standalone::{self, SLOT, is_up, last_task},
-        tasks::is_live,
+    plan::{
+        orchestrator::{
+            standalone::{self, SLOT, is_up, last_task},
+            tasks::is_live,
+        },
+        waiting,
     },
-    rejection::{Rejection, RejectionCode},
-    resolve::{self, ContainerScope},
-    store::{ObjectKey, StoreView, format},
-    validate, waiting,
+    request::{
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
+    store::{
+        ObjectKey, StoreView, format,
+        resolve::{self, ContainerScope},
+    },
 };
 
 /// An operation on a standalone container.
@@ -58,7 +65,7 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec, any_node: boo
     let id = insert(tx, spec, any_node)?;
     let own = tx.view.service(&id).and_then(|created| created.spec.own.as_ref());
     if let Some(node) = own.and_then(|own| tx.view.node(&own.node)) {
-        crate::volumes::creation::check_container(tx.base(), &spec.task.container, node)?;
+        crate::data::volumes::creation::check_container(tx.base(), &spec.task.container, node)?;
     }
     Ok(Response::Container { id, changed: true })
 }
@@ -69,7 +76,7 @@ pub(super) fn insert(
     spec: &ServiceSpec,
     any_node: bool,
 ) -> PlanResult<crate::model::ServiceId> {
-    Rejection::from_field_errors(crate::limits::service(spec)).map_or(Ok(()), Err)?;
+    Rejection::from_field_errors(crate::request::limits::service(spec)).map_or(Ok(()), Err)?;
     let spec = &if any_node {
         choose_node(&tx.view, spec)?
     } else {
@@ -360,7 +367,7 @@ fn check_ports(view: &StoreView, service: &Service, standalone: &StandaloneSpec)
     let holds = |other: &Service, port: &PublishedPort| {
         let is_same = |theirs: &PublishedPort| {
             (theirs.protocol, theirs.published) == (port.protocol, port.published)
-                && crate::allocator::host_ips_overlap(theirs.host_ip, port.host_ip)
+                && crate::plan::allocator::host_ips_overlap(theirs.host_ip, port.host_ip)
         };
         let is_here = other
             .spec

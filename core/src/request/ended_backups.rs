@@ -2,8 +2,8 @@
 
 use super::{Response, transaction::Transaction, volume_record};
 use crate::{
+    data::volumes::{self, coverage::Coverage},
     store::{ObjectKey, StoreView},
-    volumes::{self, coverage::Coverage},
 };
 use std::collections::BTreeSet;
 

@@ -7,15 +7,15 @@ pub(super) mod networks;
 
 use super::transaction::{PlanResult, Transaction};
 use crate::{
-    allocator::{
-        self, AddressAllocator, AddressesExhausted, PendingServices, RequestedPorts,
-        reserved::{self, Preemptible},
-    },
     model::{
         Addresses, Attachment, EndpointMode, INGRESS, NetworkId, PortMode, PublishedPort, ResolvedNetworkUse,
         Service, ServiceEndpoint, ServiceSpec, StackSpec, Timestamp,
     },
-    rejection::{Rejection, RejectionCode},
+    plan::allocator::{
+        self, AddressAllocator, AddressesExhausted, PendingServices, RequestedPorts,
+        reserved::{self, Preemptible},
+    },
+    request::rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 

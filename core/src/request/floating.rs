@@ -5,13 +5,14 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    constraint::Constraint,
-    floating,
-    limits::encoded_bytes,
-    model::{Cluster, FloatingAddress, FloatingSpec, NodeId, host_of},
-    rejection::{Rejection, RejectionCode},
+    model::{Cluster, FloatingAddress, FloatingSpec, NodeId, constraint::Constraint, host_of},
+    plan::upgrade,
+    request::{
+        limits::encoded_bytes,
+        rejection::{Rejection, RejectionCode},
+    },
+    routing::floating,
     store::{StoreView, format},
-    upgrade,
 };
 use std::net::IpAddr;
 

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     model::{Mode, Mount, MountSource, NodeId, RestartCondition, Service, ServiceSpec},
-    rejection::{Rejection, RejectionCode},
-    routes,
+    request::rejection::{Rejection, RejectionCode},
+    routing::routes,
     store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,10 +95,12 @@ pub(super) fn check_references(before: &StoreView, after: &StoreView) -> PlanRes
 fn pinned(view: &StoreView) -> BTreeSet<&str> {
     let is_data = |mount: &Mount| match &mount.source {
         MountSource::Bind { .. } => !mount.read_only,
-        MountSource::Volume { name, driver, .. } => name.is_some() && crate::volumes::is_node_local(driver),
+        MountSource::Volume { name, driver, .. } => {
+            name.is_some() && crate::data::volumes::is_node_local(driver)
+        }
         MountSource::Tmpfs { .. } | MountSource::Image { .. } => false,
     };
-    let jobs = crate::floating::all(view).filter_map(|(_, it)| find(view, &it.spec.hook));
+    let jobs = crate::routing::floating::all(view).filter_map(|(_, it)| find(view, &it.spec.hook));
     jobs.filter(|it| it.spec.task.container.mounts.iter().any(is_data))
         .map(|it| it.spec.name.as_str())
         .collect()

@@ -9,9 +9,8 @@ use super::{
 };
 use crate::{
     model::{Availability, ClusterSpec, Network, NetworkDriver, Node, NodeId, NodeSpec, Role},
-    rejection::{Rejection, RejectionCode},
-    resolve::ContainerScope,
-    store::ObjectKey,
+    request::rejection::{Rejection, RejectionCode},
+    store::{ObjectKey, resolve::ContainerScope},
 };
 
 /// Maximum objects that one step removes or changes. Keeps a step far below the size limits of an entry.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     model::{ManagerStatus, Node, NodeId, Role, host_of},
-    rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 
@@ -27,7 +27,7 @@ pub(super) fn announce(
         )
         .with_hint("promote it first (`shoal node promote`)"));
     }
-    crate::upgrade::check_manager(&tx.view, &node, manager.entry_version)?;
+    crate::plan::upgrade::check_manager(&tx.view, &node, manager.entry_version)?;
     check_raft_id_free(&tx.view, id, manager.raft_id)?;
     if !has_taken_over(&tx.view, &node, &manager.address) {
         check_address_free(&tx.view, id, &manager.address)?;

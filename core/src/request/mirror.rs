@@ -12,18 +12,19 @@ use super::{
     volume_record::{edit, is_busy, place},
 };
 use crate::{
-    mirror::{
-        self,
-        placement::{self, Group, Probes},
-        status, steering,
+    data::{
+        mirror::{
+            self,
+            placement::{self, Group, Probes},
+            status, steering,
+        },
+        volumes,
     },
     model::{
         BackupStatus, CopyState, Mirror, MirrorCopy, MirrorPhase, NodeId, OperationKind, VolumeOperation,
     },
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::StoreView,
-    volumes,
+    request::rejection::{Rejection, RejectionCode},
+    store::{StoreView, resolve},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]

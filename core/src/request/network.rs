@@ -16,16 +16,16 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    allocator,
     model::{
         DesiredState, ENCRYPTED, Labels, MTU_OPTION, Meta, Network, NetworkDriver, NetworkId, NetworkSpec,
         NetworkStatus, StackId,
     },
-    orchestrator::standalone::is_up,
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::{AddressHolder, ObjectKey, StoreView, format},
-    validate,
+    plan::{allocator, orchestrator::standalone::is_up},
+    request::{
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
+    store::{AddressHolder, ObjectKey, StoreView, format, resolve},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -9,10 +9,11 @@ use super::{
 };
 use crate::{
     model::{Cluster, Node, NodeDescription, NodeId, NodeSpec, NodeState, Role, Version, WallTime, host_of},
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::{ObjectKey, StoreView},
-    validate,
+    request::{
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
+    store::{ObjectKey, StoreView, resolve},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -41,7 +42,7 @@ pub(super) fn update(
         .map(|it| it.model_version)
         .filter(|it| *it > 0);
     if let (Role::Worker, Role::Manager, Some(supported)) = (node.spec.role, spec.role, reported) {
-        crate::upgrade::check_manager(tx.base(), node, supported)?;
+        crate::plan::upgrade::check_manager(tx.base(), node, supported)?;
     }
     let response = Response::Node { id: node.id.clone() };
     if *spec != node.spec {

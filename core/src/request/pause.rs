@@ -9,9 +9,8 @@ use super::{
 };
 use crate::{
     model::{Service, UpdateState, UpdateStatus},
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::StoreView,
+    request::rejection::{Rejection, RejectionCode},
+    store::{StoreView, resolve},
 };
 use std::sync::Arc;
 

@@ -11,13 +11,14 @@ use super::{
 use crate::{
     model::{
         Labels, Meta, Payload, PayloadContent, PayloadId, PayloadKey, PayloadKind, PayloadSpec,
-        PayloadVersion, Service, ServiceSpec, StackId, StackPayload, StackSpec, Version,
+        PayloadVersion, Service, ServiceSpec, StackId, StackPayload, StackSpec, Version, templates,
     },
-    registry::login_registry,
-    rejection::{Rejection, RejectionCode},
-    resolve, routes,
-    store::{ObjectKey, StoreView},
-    templates, validate,
+    request::{
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
+    routing::routes,
+    store::{ObjectKey, StoreView, registry::login_registry, resolve},
 };
 use std::{collections::BTreeSet, sync::Arc};
 

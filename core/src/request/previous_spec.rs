@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{
     model::{PreviousSpec, RevisionKey, Service, ServiceSpec, Version},
-    resolve, rollback,
-    store::format,
+    plan::rollback,
+    store::{format, resolve},
 };
 
 /// Maximum size of a `docker_spec`. An update stores three of them in one entry.

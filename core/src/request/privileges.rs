@@ -5,7 +5,7 @@
 
 use crate::{
     model::{BackupHooks, ContainerSpec, Hook, IpcMode, Mode, Service},
-    rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode},
     store::{Change, Object, StoreView},
 };
 

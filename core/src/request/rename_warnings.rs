@@ -4,12 +4,12 @@
 
 use super::{Response, second_writers::is_active};
 use crate::{
-    model::{RUN_OF, Service},
-    store::{Change, Object, StoreView},
-    volumes::{
+    data::volumes::{
         warnings::is_system,
         writers::{writable_mounts, writes},
     },
+    model::{RUN_OF, Service},
+    store::{Change, Object, StoreView},
 };
 use std::collections::BTreeMap;
 

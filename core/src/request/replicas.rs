@@ -4,9 +4,11 @@
 //! creates service by service. A stack that is already above the limit may shrink.
 
 use crate::{
-    limits::{MAX_REPLICAS, replicas},
     model::StackId,
-    rejection::{Rejection, RejectionCode},
+    request::{
+        limits::{MAX_REPLICAS, replicas},
+        rejection::{Rejection, RejectionCode},
+    },
     store::{Change, Object, ObjectKey, StoreView},
 };
 use std::collections::BTreeMap;

@@ -4,11 +4,13 @@
 
 use super::transaction::PlanResult;
 use crate::{
-    model::{HttpRoute, Protocol, Service},
-    rejection::{Rejection, RejectionCode},
-    routes::{self, MAX_ROUTES},
+    model::{
+        HttpRoute, Protocol, Service,
+        syntax::{decode, route::parse_htpasswd},
+    },
+    request::rejection::{Rejection, RejectionCode},
+    routing::routes::{self, MAX_ROUTES},
     store::{Change, Object, StoreView},
-    syntax::{decode, route::parse_htpasswd},
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,7 @@
 use super::Response;
 use crate::{
     model::{HttpRoute, Protocol, Service},
-    routes,
+    routing::routes,
     store::{Change, Object, StoreView},
 };
 

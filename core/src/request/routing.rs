@@ -5,16 +5,17 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    canary,
-    certificates::{self, OrderReport},
     model::{
         AcmeAccount, CanaryStatus, Cluster, HostCertificate, Revision, Service, ServiceId, Timestamp,
         UpdateState, WallTime,
     },
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    routes::{self, MAX_ROUTES},
-    store::ObjectKey,
+    plan::canary,
+    request::rejection::{Rejection, RejectionCode},
+    routing::{
+        certificates::{self, OrderReport},
+        routes::{self, MAX_ROUTES},
+    },
+    store::{ObjectKey, resolve},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]

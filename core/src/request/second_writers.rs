@@ -4,13 +4,15 @@
 
 use super::{Request, transaction::PlanResult};
 use crate::{
-    host_paths,
+    data::{
+        host_paths,
+        volumes::{self, warnings, writers},
+    },
     model::{
         DesiredState, MountSource, RUN_OF, RestartCondition, Service, ServiceSpec, Stack, StackId, StackSpec,
     },
-    rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode},
     store::{Change, Object, StoreView},
-    volumes::{self, warnings, writers},
 };
 use std::{
     collections::BTreeSet,

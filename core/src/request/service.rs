@@ -8,16 +8,18 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    constraint::{self, Constraint},
     model::{
         Addresses, CanaryStatus, ContainerIdFormat, Meta, Mode, NetworkUse, NodeId, PayloadKey, Preference,
         Revision, RevisionKey, STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder,
         UpdateState, UpdateStatus, Version,
+        constraint::{self, Constraint},
     },
-    rejection::{Rejection, RejectionCode},
-    resolve, rollback,
-    store::{ObjectKey, StoreView, format},
-    validate,
+    plan::rollback,
+    request::{
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
+    store::{ObjectKey, StoreView, format, resolve},
 };
 use std::collections::BTreeSet;
 
@@ -302,7 +304,7 @@ pub(super) fn apply_update_with(
     let same = spec.task == service.spec.task
         && (!is_job
             || spec.automation.schedule.is_some()
-            || crate::task_labels::is_same_but_for_name(&spec, &service.spec))
+            || crate::model::task_labels::is_same_but_for_name(&spec, &service.spec))
         && next.endpoint.networks == service.endpoint.networks
         && next.endpoint.ports == service.endpoint.ports
         && next.payloads == service.payloads;
@@ -436,7 +438,7 @@ pub(super) fn check_shared(view: &StoreView, spec: &ServiceSpec) -> Result<(), R
         let message = format!("service {other:?} cannot share the namespaces of its own containers");
         return Err(Rejection::new(RejectionCode::Invalid, message));
     }
-    if crate::orchestrator::sharing::target(view, spec.own.as_ref(), other).is_none() {
+    if crate::plan::orchestrator::sharing::target(view, spec.own.as_ref(), other).is_none() {
         let message = format!("there is no service {other:?} to share namespaces with");
         return Err(Rejection::new(RejectionCode::NotFound, message)
             .with_hint("use the full service name, as shown by `shoal service ls`"));

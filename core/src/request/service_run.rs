@@ -9,12 +9,10 @@ use super::{
 use crate::{
     model::{
         AWAITS_CLIENT, Addresses, HealthCheck, HealthTest, Mode, MountSource, RUN_OF, RestartCondition,
-        Service, ServiceSpec, Slot, StackSpec,
+        Service, ServiceSpec, Slot, StackSpec, templates,
     },
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::StoreView,
-    templates,
+    request::rejection::{Rejection, RejectionCode},
+    store::{StoreView, resolve},
 };
 use std::collections::BTreeMap;
 

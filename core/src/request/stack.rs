@@ -16,15 +16,17 @@ use super::{
     volumes,
 };
 use crate::{
-    dependencies, differences,
     model::{
         Labels, Meta, Network, NetworkSpec, Payload, STACK_LABEL, Service, ServiceSpec, Stack, StackId,
         StackNetwork, StackPayload, StackSpec, TaskSpec,
     },
-    rejection::{Rejection, RejectionCode},
-    resolve, rollback, stack_history,
-    store::{ObjectKey, StoreView, format},
-    validate,
+    plan::{dependencies, rollback},
+    report::differences,
+    request::{
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
+    store::{ObjectKey, StoreView, format, resolve, stack_history},
 };
 use one_offs::Skip;
 use std::{

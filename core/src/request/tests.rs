@@ -491,7 +491,10 @@ fn stack_addresses_are_allocated_in_one_transaction() {
         ..StackSpec::default()
     };
     world.execute(&Request::DeployStack { spec, prune: false });
-    assert_eq!(crate::check::addresses(world.store.view()), Vec::<String>::new());
+    assert_eq!(
+        crate::store::check::addresses(world.store.view()),
+        Vec::<String>::new()
+    );
     let network = world.store.view().network_by_name("app_in").unwrap().clone();
     assert_eq!((network.status.last, network.meta.version.0), (20, world.index));
     world.execute(&Request::RemoveStack {

@@ -6,9 +6,9 @@
 
 use super::RequestContext;
 use crate::{
-    allocator::{AddressAllocator, PendingServices, RequestedPorts, UsedSubnets},
     model::{IdGen, NodeId, Timestamp, WallTime},
-    rejection::Rejection,
+    plan::allocator::{AddressAllocator, PendingServices, RequestedPorts, UsedSubnets},
+    request::rejection::Rejection,
     store::{Change, ENTRY_VERSION, Object, ObjectKey, StoreView, format},
 };
 use std::collections::BTreeMap;

@@ -5,14 +5,16 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    confinement::forbidden,
     model::{
         ApprovedImage, Cluster, ClusterStatus, IdGen, JoinTicket, JoinTokens, Node, NodeId, RequestId,
         RootRotation, RotationPhase, Trust, WallTime,
     },
-    rejection::{Rejection, RejectionCode},
+    plan::trust::{awaited_nodes, image_name, root_step},
+    request::{
+        confinement::forbidden,
+        rejection::{Rejection, RejectionCode},
+    },
     store::format,
-    trust::{awaited_nodes, image_name, root_step},
 };
 use std::mem;
 
@@ -47,7 +49,7 @@ pub enum TrustChange {
 
 pub(super) fn change(tx: &mut Transaction<'_>, change: &TrustChange) -> PlanResult<Response> {
     if tx.version < format::TRUST {
-        return Err(crate::upgrade::unsupported(
+        return Err(crate::plan::upgrade::unsupported(
             tx.version,
             "a new root CA or a limited join token",
         ));

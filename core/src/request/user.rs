@@ -8,11 +8,13 @@ use super::{
     transaction::{PlanResult, Transaction},
 };
 use crate::{
-    limits::{MAX_CERTIFICATES, MAX_USERS},
     model::{Credential, CredentialKind, Meta, User, UserRights, Version, WallTime},
-    rejection::{Rejection, RejectionCode},
+    request::{
+        limits::{MAX_CERTIFICATES, MAX_USERS},
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
     store::ObjectKey,
-    validate,
 };
 
 /// The lifetime of a browser's session: 12 hours.
@@ -199,8 +201,8 @@ fn remove(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
 mod tests {
     use super::*;
     use crate::{
-        allocator::TableProgress,
         model::{IdGen, Timestamp},
+        plan::allocator::TableProgress,
         request::{Request, RequestContext, plan},
         store::{Change, ENTRY_VERSION, StoreView},
     };

@@ -13,15 +13,16 @@ use super::{
     volume_record::{check_capacity, track},
 };
 use crate::{
-    limits::{MAX_OPERATION_VOLUMES, MAX_VOLUME_OPERATIONS},
+    data::volumes::{self, backups, usage},
     model::{
         Backup, BackupPolicy, Consistency, Meta, Node, NodeId, NodeState, OperationId, OperationKind,
         OperationStep, OperationVolume, VolumeOperation,
     },
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::StoreView,
-    volumes::{self, backups, usage},
+    request::{
+        limits::{MAX_OPERATION_VOLUMES, MAX_VOLUME_OPERATIONS},
+        rejection::{Rejection, RejectionCode},
+    },
+    store::{StoreView, resolve},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -176,7 +177,9 @@ fn find_node<'a>(
                         .with_hint("run one command for each node; `shoal volume ls --cluster` shows them"));
                 }
             };
-            let hint = match crate::upgrade::is_pending(view) && names.iter().any(|it| volumes::is_path(it)) {
+            let hint = match crate::plan::upgrade::is_pending(view)
+                && names.iter().any(|it| volumes::is_path(it))
+            {
                 true => {
                     "a host folder that existed before its service counts only after `shoal cluster finalize`"
                 }

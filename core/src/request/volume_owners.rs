@@ -5,10 +5,10 @@ use super::{
     volume_record,
 };
 use crate::{
+    data::volumes::owners::{VolumeClaim, overlap},
     model::UserRole,
-    rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode},
     store::{Change, Object},
-    volumes::owners::{VolumeClaim, overlap},
 };
 
 pub(super) fn record(tx: &mut Transaction<'_>) -> PlanResult<()> {

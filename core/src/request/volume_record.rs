@@ -6,16 +6,17 @@ use super::{
     volume_operation::{self, OperationProgress, OperationRequest},
 };
 use crate::{
-    limits::MAX_VOLUME_RECORDS,
+    data::volumes::{self, backups::check_store_exists, holds, identity, usage},
     model::{
         BackupHooks, BackupPolicy, BackupStatus, ClusterVolume, DataId, Node, NodeId, NodeState, OperationId,
         StaleCopy, VolumeReplica, WallTime,
     },
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::{ObjectKey, StoreView},
-    validate::backup::{check_hooks, check_policy, check_volume_name},
-    volumes::{self, backups::check_store_exists, holds, identity, usage},
+    request::{
+        limits::MAX_VOLUME_RECORDS,
+        rejection::{Rejection, RejectionCode},
+        validate::backup::{check_hooks, check_policy, check_volume_name},
+    },
+    store::{ObjectKey, StoreView, resolve},
 };
 
 /// Maximum number of stale copies on removed nodes that a record remembers, in case their machines return.
@@ -296,7 +297,7 @@ fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
             Rejection::new(RejectionCode::NotFound, message).with_hint("see `shoal volume ls --cluster`")
         );
     };
-    if crate::mirror::of(view, name).is_some() {
+    if crate::data::mirror::of(view, name).is_some() {
         return Err(
             Rejection::new(RejectionCode::InUse, format!("volume {name} has a mirror"))
                 .with_hint("see `shoal volume recover`, or remove it with `shoal volume rm`"),

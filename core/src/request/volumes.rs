@@ -6,10 +6,10 @@
 
 use super::transaction::PlanResult;
 use crate::{
+    data::volumes::backups,
     model::{ContainerSpec, MountSource, Service, StackSpec},
-    rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode},
     store::StoreView,
-    volumes::backups,
 };
 use std::collections::BTreeSet;
 

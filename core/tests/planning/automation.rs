@@ -11,8 +11,8 @@ mod schedules;
 
 use super::world::{self, World};
 use shoal_core::{
-    explain,
     model::*,
+    report::explain,
     request::{Request, Response},
 };
 use std::{sync::Arc, time::Duration};

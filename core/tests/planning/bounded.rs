@@ -3,7 +3,10 @@
 //! Most tests scale the problem down: the services are many times larger than the turn's budget.
 
 use super::world::{self, World};
-use shoal_core::{limits::MAX_REPLICAS, model::*, rejection::RejectionCode, request::Request};
+use shoal_core::{
+    model::*,
+    request::{Request, limits::MAX_REPLICAS, rejection::RejectionCode},
+};
 use std::collections::BTreeSet;
 
 const BUDGET: usize = 30;

@@ -6,11 +6,12 @@ mod networks;
 
 use super::world::{self, World};
 use shoal_core::{
-    containers::{ContainerPhase, state},
-    model::*,
-    rejection::RejectionCode,
-    request::{ContainerChange as Change, ContainerUpdate, Request, Response},
-    resolve::ContainerScope,
+    model::{
+        containers::{ContainerPhase, state},
+        *,
+    },
+    request::{ContainerChange as Change, ContainerUpdate, Request, Response, rejection::RejectionCode},
+    store::resolve::ContainerScope,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -324,7 +325,7 @@ fn a_container_id_has_the_legacy_format_while_its_node_or_a_manager_is_older() {
         let id = container_id(&service);
         assert_eq!(id.ends_with("c0000000000000"), is_legacy, "{id}");
         let found =
-            shoal_core::resolve::container(world.view(), &ContainerScope::Cluster, &id[..12]).cloned();
+            shoal_core::store::resolve::container(world.view(), &ContainerScope::Cluster, &id[..12]).cloned();
         assert_eq!(found.unwrap().id, service);
     }
 }

@@ -3,9 +3,9 @@
 
 use super::world::{self, World};
 use shoal_core::{
-    explain,
     model::*,
-    planner::PlannerInput,
+    plan::planner::PlannerInput,
+    report::explain,
     request::{OperationProgress, OperationRequest, Request, VolumeChange},
 };
 

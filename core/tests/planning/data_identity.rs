@@ -4,7 +4,7 @@ use super::{
     data::{add_node, create, nodes_of, service, volume, why},
     world::World,
 };
-use shoal_core::{model::*, planner::PlannerInput, request::Request, volumes::identity};
+use shoal_core::{data::volumes::identity, model::*, plan::planner::PlannerInput, request::Request};
 
 fn id(number: u64) -> DataId {
     DataId::mint(&mut IdGen::from_number(number))

@@ -3,11 +3,13 @@
 use super::data::{add_node, service, volume};
 use super::world::World;
 use shoal_core::{
+    data::volumes::warnings::{self, DataReview, NodeSurvey, Survey, SurveyedPath},
     model::*,
-    rejection::{Rejection, RejectionCode},
-    request::{Request, Response, StoreChange, UserChange, VolumeChange},
+    request::{
+        Request, Response, StoreChange, UserChange, VolumeChange,
+        rejection::{Rejection, RejectionCode},
+    },
     store::Change,
-    volumes::warnings::{self, DataReview, NodeSurvey, Survey, SurveyedPath},
 };
 use std::time::Duration;
 
@@ -397,7 +399,10 @@ fn backed_up() -> World {
         }))
         .unwrap();
     as_operator(&mut world, deploy(shop(|_| {}))).unwrap();
-    let node = shoal_core::resolve::node(world.view(), "n1").unwrap().id.clone();
+    let node = shoal_core::store::resolve::node(world.view(), "n1")
+        .unwrap()
+        .id
+        .clone();
     world
         .request(&Request::ChangeVolumes(VolumeChange::Track {
             name: "shop_db".into(),

@@ -5,14 +5,13 @@ use super::{
     world::{self, World},
 };
 use shoal_core::{
-    check,
-    events::{self, NodeChange, RemovedOwners},
-    explain,
-    limits::MAX_NODE_NETWORKS,
     model::*,
-    rejection::RejectionCode,
-    request::Request,
-    store::{ENTRY_VERSION, Event, EventKind},
+    report::{
+        events::{self, NodeChange, RemovedOwners},
+        explain,
+    },
+    request::{Request, limits::MAX_NODE_NETWORKS, rejection::RejectionCode},
+    store::{ENTRY_VERSION, Event, EventKind, check},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

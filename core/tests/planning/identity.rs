@@ -5,8 +5,8 @@
 use crate::world::{World, node};
 use shoal_core::{
     model::{ManagerStatus, Node, NodeDescription, NodeId, NodeState, Role},
-    node_identity::check,
     request::Request,
+    store::node_identity::check,
 };
 use std::time::Duration;
 

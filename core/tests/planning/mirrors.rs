@@ -5,7 +5,7 @@ use super::{
     world::World,
 };
 use shoal_core::{
-    mirror::{self, placement::Probe, record::Proposal},
+    data::mirror::{self, placement::Probe, record::Proposal},
     model::*,
     request::{MirrorChange, MirrorSync, Request},
 };

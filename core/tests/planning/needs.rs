@@ -4,7 +4,11 @@ use super::{
     data::{add_node, create, service, volume},
     world::World,
 };
-use shoal_core::{limits, model::*, needs, request::Request};
+use shoal_core::{
+    data::needs,
+    model::*,
+    request::{Request, limits},
+};
 use std::{collections::BTreeSet, time::Duration};
 
 /// Returns whether the need for the volume blocks its removal, or `None` if a prune may take it.

@@ -5,11 +5,12 @@ use super::{
     world::{self, World},
 };
 use shoal_core::{
-    containers::{ContainerPhase, state},
-    model::*,
-    rejection::RejectionCode,
-    request::{ClusterKind, Request},
-    transfer,
+    model::{
+        containers::{ContainerPhase, state},
+        *,
+    },
+    request::{ClusterKind, Request, rejection::RejectionCode},
+    store::transfer,
 };
 use std::time::Duration;
 

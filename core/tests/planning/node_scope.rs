@@ -2,13 +2,16 @@
 
 use super::world::{self, World};
 use shoal_core::{
-    containers::{ContainerPhase, state},
-    limits::{MAX_NODE_NETWORKS, MAX_PORTS},
-    model::*,
-    node_scope,
-    rejection::{Rejection, RejectionCode},
-    request::{ContainerChange as Change, Request, Response},
-    resolve::ContainerScope,
+    model::{
+        containers::{ContainerPhase, state},
+        *,
+    },
+    request::{
+        ContainerChange as Change, Request, Response,
+        limits::{MAX_NODE_NETWORKS, MAX_PORTS},
+        rejection::{Rejection, RejectionCode},
+    },
+    store::{node_scope, resolve::ContainerScope},
 };
 
 pub(super) const START: Change = Change::Start { awaits_client: false };

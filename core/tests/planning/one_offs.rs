@@ -3,8 +3,8 @@
 use super::data::add_node;
 use super::world::{World, service};
 use shoal_core::{
-    explain,
     model::*,
+    report::explain,
     request::{Request, Response},
 };
 use std::time::Duration;

@@ -2,10 +2,12 @@
 
 use super::world::{self, World};
 use shoal_core::{
-    confinement::{check_image, check_task_access},
     model::*,
-    rejection::{Rejection, RejectionCode},
-    request::{Request, Response, UserChange},
+    request::{
+        Request, Response, UserChange,
+        confinement::{check_image, check_task_access},
+        rejection::{Rejection, RejectionCode},
+    },
 };
 
 type Edit<T> = fn(&mut T);

@@ -7,7 +7,7 @@
 
 use super::world::{self, World};
 use proptest::prelude::*;
-use shoal_core::{model::*, planner::PlannerInput, request::Request};
+use shoal_core::{model::*, plan::planner::PlannerInput, request::Request};
 use std::{collections::BTreeSet, time::Duration};
 
 /// One step of a history. Indices wrap around the number of existing objects.
@@ -580,12 +580,12 @@ impl History {
     /// Checks that a fresh planner finds nothing to do.
     fn check_fixpoint(&mut self) {
         let view = self.world.store.snapshot();
-        let mut fresh = shoal_core::planner::Planner::new();
+        let mut fresh = shoal_core::plan::planner::Planner::new();
         fresh.lead(&view, self.world.now);
         let mut ids = IdGen::from_number(99);
         let plan = fresh.turn(
             &view,
-            shoal_core::planner::TurnContext {
+            shoal_core::plan::planner::TurnContext {
                 ids: &mut ids,
                 now: self.world.now,
                 wall: self.world.wall(),

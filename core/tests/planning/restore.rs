@@ -2,12 +2,13 @@
 
 use super::world::{self, World};
 use shoal_core::{
-    events::{self, EventAction, RemovedOwners},
-    hold::{self, Difference, NodeTask, NodeTasks},
     model::*,
-    rejection::RejectionCode,
-    request::{self, BackupReport, Request, RequestContext, StoreChange},
-    restore,
+    report::{
+        events::{self, EventAction, RemovedOwners},
+        hold::{self, Difference, NodeTask, NodeTasks},
+    },
+    request::{self, BackupReport, Request, RequestContext, StoreChange, rejection::RejectionCode},
+    store::restore,
 };
 use std::time::Duration;
 
@@ -79,7 +80,7 @@ fn no_task_changes_until_the_cluster_is_resumed() {
     let before = tasks(&world);
     let manager = restore(&mut world, false);
     assert_eq!(
-        shoal_core::resolve::node(world.view(), "one").unwrap().id,
+        shoal_core::store::resolve::node(world.view(), "one").unwrap().id,
         manager
     );
     world.pass(Duration::from_secs(120));

@@ -4,8 +4,8 @@
 //! length.
 
 use shoal_core::{
-    dispatcher::{Assignments, Position, Sessions, tables_for},
     model::{NodeId, TaskId},
+    plan::dispatcher::{Assignments, Position, Sessions, tables_for},
     store::{Event, StoreView},
 };
 use std::collections::BTreeSet;

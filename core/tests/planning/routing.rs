@@ -3,13 +3,10 @@
 use super::data::{add_node, create};
 use super::world::{self, World};
 use shoal_core::{
-    canary,
-    certificates::OrderReport,
-    dispatcher::tables_for,
-    model::*,
+    model::{syntax::route::parse_route, *},
+    plan::{canary, dispatcher::tables_for},
     request::{Request, Response, RoutingChange},
-    routes::ProxyConfigs,
-    syntax::route::parse_route,
+    routing::{certificates::OrderReport, routes::ProxyConfigs},
 };
 use std::{sync::Arc, time::Duration};
 

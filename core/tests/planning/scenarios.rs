@@ -11,11 +11,11 @@ mod shown;
 use super::world::{self, World};
 use options::{cpu, duration, set, set_network, stack};
 use shoal_core::{
-    explain,
     model::*,
-    planner::PlannerInput,
+    plan::planner::PlannerInput,
+    report::explain,
     request::{Request, Response, StackAction},
-    resolve,
+    store::resolve,
 };
 use std::{
     collections::BTreeMap,

@@ -2,11 +2,11 @@
 
 use super::world::{self, World};
 use shoal_core::{
-    explain,
     model::*,
+    plan::upgrade,
+    report::explain,
     request::Request,
     store::{ENTRY_VERSION, format::PREVIOUS_RELEASE},
-    upgrade,
 };
 
 #[test]

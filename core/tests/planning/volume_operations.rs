@@ -10,13 +10,15 @@ mod histories;
 use super::data::{add_node, create, give_volume, nodes_of, service, volume, why};
 use super::world::World;
 use shoal_core::{
-    model::*,
-    rejection::Rejection,
-    request::{OperationProgress, OperationRequest, Request, RestoredVolume, StoreChange, VolumeChange},
-    volumes::{
+    data::volumes::{
         backups,
         chores::{self, Chore},
         holds,
+    },
+    model::*,
+    request::{
+        OperationProgress, OperationRequest, Request, RestoredVolume, StoreChange, VolumeChange,
+        rejection::Rejection,
     },
 };
 use std::{collections::BTreeSet, time::Duration};

@@ -4,15 +4,17 @@
 //! deadline to deadline.
 
 use shoal_core::{
-    allocator::QUARANTINE_PERIOD,
-    check,
-    dispatcher::{Assignments, NetworkTables, Position, Sessions, TaskAssignment, TaskReport},
     model::*,
-    planner::{Planner, PlannerInput, TurnContext},
-    problems,
-    rejection::Rejection,
-    request::{self, Request, RequestContext, Response},
-    store::{ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView, format},
+    plan::{
+        allocator::QUARANTINE_PERIOD,
+        dispatcher::{Assignments, NetworkTables, Position, Sessions, TaskAssignment, TaskReport},
+        planner::{Planner, PlannerInput, TurnContext},
+    },
+    report::problems,
+    request::{self, Request, RequestContext, Response, rejection::Rejection},
+    store::{
+        ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView, check, format,
+    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

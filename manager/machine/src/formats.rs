@@ -1,13 +1,13 @@
 //! Selects the entry format that a leader writes, and finalises an upgrade.
 //!
 //! The store records the newest supported format on each manager's node. It also records the newest format
-//! applied so far, so the cluster never returns to an older one. `shoal_core::upgrade` decides when it moves on.
+//! applied so far, so the cluster never returns to an older one. `shoal_core::plan::upgrade` decides when it moves on.
 
 use super::{Leadership, Now, StateMachine, propose::Origin};
 use shoal_core::{
+    plan::upgrade,
     request::Request,
     store::{ENTRY_VERSION, OLDEST_VERSION, StoreView, format},
-    upgrade,
 };
 use std::time::Duration;
 

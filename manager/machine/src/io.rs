@@ -10,10 +10,9 @@ use super::{
 };
 use raft::eraftpb::{ConfState, Entry as RaftEntry, HardState, Message, Snapshot, SnapshotMetadata};
 use shoal_core::{
-    dispatcher::{Assignments, Position, SessionStart, TaskReport},
     model::{NodeDescription, NodeId, RequestId, WallTime},
-    rejection::Rejection,
-    request::{Request, Response},
+    plan::dispatcher::{Assignments, Position, SessionStart, TaskReport},
+    request::{Request, Response, rejection::Rejection},
     store::{DropReason, Event, Store},
 };
 use std::time::Duration;

@@ -54,9 +54,8 @@ use reads::PendingReads;
 use reports::{Receipt, ReportTickets};
 use sessions::OpenSessions;
 use shoal_core::{
-    liveness,
     model::Timestamp,
-    planner::PlannerInput,
+    plan::{liveness, planner::PlannerInput},
     store::{Store, StoreView},
 };
 use silence::Contacts;

@@ -5,11 +5,12 @@
 //! in-flight entries.
 
 use shoal_core::{
-    allocator::TableProgress,
     model::Timestamp,
-    planner::{Plan, Planner, PlannerInput, PlannerInputError, TurnContext},
-    rejection::Rejection,
-    request::{self, Request, RequestContext, Response},
+    plan::{
+        allocator::TableProgress,
+        planner::{Plan, Planner, PlannerInput, PlannerInputError, TurnContext},
+    },
+    request::{self, Request, RequestContext, Response, rejection::Rejection},
     store::{Change, Event, OLDEST_VERSION, StoreView},
 };
 use std::fmt;

@@ -12,10 +12,12 @@ use super::{
 use shoal_api::identity::CLOCK_TOLERANCE;
 use shoal_core::{
     model::{RequestId, WallTime},
-    rejection::{Rejection, RejectionCode},
-    request::{Request, RequestContext, Response},
+    plan::upgrade,
+    request::{
+        Request, RequestContext, Response,
+        rejection::{Rejection, RejectionCode},
+    },
     store::{ApplyOutcome, Change, Entry, ObjectKey, REQUEST_RETENTION, RequestOutcome},
-    upgrade,
 };
 use std::{collections::VecDeque, time::Duration};
 

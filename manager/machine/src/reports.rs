@@ -5,7 +5,10 @@
 //! leader; the worker resends any that are lost.
 
 use super::{Now, Output, PeerMessage, StateMachine, leading::Waiter};
-use shoal_core::{dispatcher::TaskReport, model::NodeId, planner::PlannerInput};
+use shoal_core::{
+    model::NodeId,
+    plan::{dispatcher::TaskReport, planner::PlannerInput},
+};
 use std::collections::BTreeMap;
 
 /// The pending acknowledgements of report batches that were passed to the planner. Each batch has a ticket

@@ -6,10 +6,12 @@
 
 use super::{Bug, Leadership, Now, Output, PeerMessage, StateMachine, member::mix, reports::Receipt};
 use shoal_core::{
-    dispatcher::{Assignments, Position, Sessions},
-    liveness,
     model::{NodeDescription, NodeId},
-    planner::PlannerInput,
+    plan::{
+        dispatcher::{Assignments, Position, Sessions},
+        liveness,
+        planner::PlannerInput,
+    },
     store::{Event, StoreView},
 };
 use std::{collections::BTreeMap, time::Duration};

@@ -7,8 +7,8 @@ mod upgrade;
 
 use super::*;
 use shoal_core::{
-    dispatcher::TaskReport,
     model::*,
+    plan::dispatcher::TaskReport,
     request::{Request, Response},
     store::{DropReason, Store},
 };

@@ -9,7 +9,7 @@ use super::{
     config::{MAX_BACKLOG_BYTES_IN_FLIGHT, MAX_BACKLOG_PAUSE, MAX_SYSTEM_ENTRY_BYTES, TURNS_PER_STEP},
     propose::Origin,
 };
-use shoal_core::{planner::TurnContext, store::Change};
+use shoal_core::{plan::planner::TurnContext, store::Change};
 
 /// Whether the planner has more work than its last turn could do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

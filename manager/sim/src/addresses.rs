@@ -3,14 +3,13 @@
 //!
 //! Committed events are checked against the store after they were applied. A worker's tables are checked
 //! against the store state they were built from. Invariants shared with core's tests are in
-//! `shoal_core::check`.
+//! `shoal_core::store::check`.
 
 use ipnet::IpNet;
 use shoal_core::{
-    check,
-    dispatcher::NetworkTables,
     model::{Network, NodeId, PortMode, PublishedPort, Service},
-    store::{Event, EventKind, Object, StoreView},
+    plan::dispatcher::NetworkTables,
+    store::{Event, EventKind, Object, StoreView, check},
 };
 
 /// Checks newly applied events. `view` is the state after them.

@@ -4,8 +4,7 @@ use crate::{operator::STACK_PREFIX, rng::Rng};
 use shoal_core::{
     model::{ContainerSpec, Mode, ServiceSpec, StandaloneSpec, StopOptions, TaskSpec, UserRights, UserRole},
     request::{ContainerChange, Request, UserChange},
-    resolve::ContainerScope,
-    store::StoreView,
+    store::{StoreView, resolve::ContainerScope},
 };
 
 pub(super) const OPERATOR_NAME: &str = "ops";

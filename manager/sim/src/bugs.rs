@@ -6,10 +6,12 @@
 mod scheduling;
 
 use shoal_core::{
-    allocator::TableProgress,
-    dispatcher::TaskReport,
     model::{Attachment, IdGen, NodeState, Task, TaskId, TaskState, TaskStatus, Timestamp},
-    planner::{Plan, PlannerInput, PlannerInputError, TurnContext},
+    plan::{
+        allocator::TableProgress,
+        dispatcher::TaskReport,
+        planner::{Plan, PlannerInput, PlannerInputError, TurnContext},
+    },
     request::{Request, RequestContext},
     store::{Change, Event, Object, StoreView},
 };

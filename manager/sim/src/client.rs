@@ -17,8 +17,7 @@ use shoal_core::{
         RestartPolicy, Role, RoutingSpec, Service, ServiceSpec, StackSpec, StartCondition, TaskSpec,
         Timestamp, UpdateConfig, UpdateOrder, WallTime,
     },
-    rejection::RejectionCode,
-    request::{Request, Response},
+    request::{Request, Response, rejection::RejectionCode},
     store::StoreView,
 };
 use shoal_machine::ProposeError;

@@ -5,10 +5,10 @@
 
 use super::{addresses, counters::Counters, promises};
 use shoal_core::{
-    dispatcher::Position,
     model::{
         NodeId, PortMode, PublishedPort, RequestId, Resources, ServiceId, Slot, Task, TaskState, UpdateOrder,
     },
+    plan::dispatcher::Position,
     store::{Event, EventKind, Object, StoreView},
 };
 use std::collections::{BTreeMap, BTreeSet};

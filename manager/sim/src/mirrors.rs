@@ -7,7 +7,7 @@ pub(crate) mod drbd;
 
 use crate::rng::Rng;
 use shoal_core::{
-    mirror::{
+    data::mirror::{
         protocol::{self, Action, Disk, Link, Observation, Step},
         record::Proposal,
     },

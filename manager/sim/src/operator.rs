@@ -13,8 +13,8 @@ pub(super) use runner::{DiskAction, VolumeRunner};
 use crate::{administrator::OPERATOR_NAME, rng::Rng};
 use project::Project;
 use shoal_core::{
-    autoscaler,
     model::{IdGen, Labels, PayloadKind, PayloadSpec, Service},
+    plan::autoscaler,
     request::{AutomationChange, JobAction, Request, RoutingChange, UpdateTarget},
     store::StoreView,
 };

@@ -13,13 +13,12 @@ use crate::{
     worker::{Process, Worker},
 };
 use shoal_core::{
-    constraint,
+    data::volumes::{self, identity},
     model::{
         DesiredState, MountSource, Node, Overlap, RestartCondition, Revision, Service, ServiceId, Slot, Task,
-        TaskSpec, TaskState, UpdateState,
+        TaskSpec, TaskState, UpdateState, constraint,
     },
     store::{Event, Object, StoreView},
-    volumes::{self, identity},
 };
 use std::collections::BTreeSet;
 

@@ -2,9 +2,9 @@
 
 use crate::rng::Rng;
 use shoal_core::{
+    plan::trust::{awaited_nodes, root_step},
     request::{Request, TrustChange},
     store::{Event, Object, StoreView},
-    trust::{awaited_nodes, root_step},
 };
 
 /// Returns the next request of a user, a node or the leader. Some come too early.

@@ -16,11 +16,11 @@ use fake_task::FakeTask;
 use fake_volume::FakeVolume;
 use ipnet::{IpNet, Ipv4Net};
 use shoal_core::{
-    dispatcher::{Assignments, NetworkTables, Position, TablesDiff, TaskAssignment, TaskReport},
     model::{
         Bytes, CpuNanos, DesiredState, Labels, NodeDescription, NodeEncryption, NodeId, Platform, PublicKey,
         Resources, TaskId, TaskState,
     },
+    plan::dispatcher::{Assignments, NetworkTables, Position, TablesDiff, TaskAssignment, TaskReport},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

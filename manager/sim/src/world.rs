@@ -34,9 +34,9 @@ use membership::Membership;
 use outputs::SnapshotTransfer;
 use raft::eraftpb::Message;
 use shoal_core::{
-    check::Registers,
     model::{IdGen, NodeId},
     request::Response,
+    store::check::Registers,
 };
 use shoal_machine::{Input, PeerMessage, ProposeError, SnapshotJob};
 use std::collections::BTreeMap;

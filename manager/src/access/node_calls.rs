@@ -8,10 +8,9 @@ use shoal_api::{
     v1::{self, ErrorCode, image_build_request::Request as Build, image_import_request::Request as Import},
 };
 use shoal_core::{
-    confinement,
     model::{built_stack, is_project_image, project_stack},
-    store::{StoreView, format},
-    user_scope,
+    request::confinement,
+    store::{StoreView, format, user_scope},
 };
 use tonic::Status;
 

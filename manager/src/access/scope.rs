@@ -9,14 +9,12 @@ use shoal_api::{
     identity::Principal,
 };
 use shoal_core::{
-    confinement,
     model::{NodeId, Service, Task, UserRights, UserRole},
-    node_scope,
-    rejection::{Rejection, RejectionCode},
-    request::Request as Write,
-    resolve,
-    store::{Object, StoreView},
-    user_scope,
+    request::{
+        Request as Write, confinement,
+        rejection::{Rejection, RejectionCode},
+    },
+    store::{Object, StoreView, node_scope, resolve, user_scope},
 };
 use std::sync::Arc;
 use tonic::{Request, Status};

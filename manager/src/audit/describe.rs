@@ -12,10 +12,9 @@ use shoal_api::{
     v1::{self, AuditRecord, StackAction, exec_request},
 };
 use shoal_core::{
-    differences,
     model::{NodeId, ServiceSpec, Slot, UserRights, is_project_image},
-    resolve,
-    store::StoreView,
+    report::differences,
+    store::{StoreView, resolve},
 };
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Advances a rotation of the root CA whenever the nodes have confirmed its phase.
 
-use crate::{driver::DriverHandle, leader_tasks::LeaderTask, node_events::NodeEvents};
+use crate::{driver::DriverHandle, leader::LeaderTask, node_events::NodeEvents};
 use shoal_core::{
+    plan::trust::awaited_nodes,
     request::{Request, TrustChange},
-    trust::awaited_nodes,
 };
 use std::time::Duration;
 

@@ -10,9 +10,9 @@ use super::{
 };
 use postcard::ser_flavors::Size;
 use shoal_core::{
-    dispatcher::Position,
-    events::audience,
     model::{NodeId, ServiceId, Task, Timestamp, WallTime},
+    plan::dispatcher::Position,
+    report::events::audience,
     store::{Event, StoreView},
 };
 use std::{

@@ -9,8 +9,8 @@ use super::{
     proxy_reports::ProxyReports,
 };
 use shoal_core::{
-    dispatcher::{Assignments, Position, SessionStart, TaskReport},
     model::{NodeDescription, NodeId, RequestId, ServiceId, Task, Timestamp, WallTime},
+    plan::dispatcher::{Assignments, Position, SessionStart, TaskReport},
     request::{Request, Response},
     store::StoreView,
 };
@@ -111,7 +111,7 @@ pub struct DriverHandle {
     sessions: Arc<AtomicU64>,
     pub(crate) proxy_reports: ProxyReports,
     /// The conditions that nodes last reported to this manager. A leader with a broken disk cannot store them.
-    pub(crate) conditions: watch::Sender<shoal_core::problems::ReportedConditions>,
+    pub(crate) conditions: watch::Sender<shoal_core::report::problems::ReportedConditions>,
     metrics: ManagerMetrics,
 }
 

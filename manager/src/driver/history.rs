@@ -5,8 +5,8 @@
 //! more of them are retained.
 
 use shoal_core::{
-    events::{ClusterEvent, RemovedOwners, from_changes},
     model::WallTime,
+    report::events::{ClusterEvent, RemovedOwners, from_changes},
     store::{Event, StoreView},
 };
 use std::{collections::VecDeque, sync::Arc};

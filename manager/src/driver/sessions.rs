@@ -8,7 +8,7 @@
 //! diffs") share a rate limit, and are merged while they wait.
 
 use super::handle::SessionMessage;
-use shoal_core::{dispatcher::Assignments, model::NodeId};
+use shoal_core::{model::NodeId, plan::dispatcher::Assignments};
 use std::collections::{BTreeMap, VecDeque};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
@@ -150,8 +150,8 @@ impl SessionSenders {
 mod tests {
     use super::*;
     use shoal_core::{
-        dispatcher::{Assignments, Position, TablesDiff},
         model::{IdGen, TaskId},
+        plan::dispatcher::{Assignments, Position, TablesDiff},
     };
 
     #[test]

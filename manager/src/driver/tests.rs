@@ -5,12 +5,12 @@ use super::*;
 use crate::storage::{StorageOwner, WrappingKey};
 use raft::eraftpb::HardState;
 use shoal_core::{
-    dispatcher::TaskReport,
     model::{
         Availability, Bytes, Cluster, ClusterId, ClusterSpec, ClusterStatus, ContainerSpec, CpuNanos, IdGen,
         Labels, Meta, Mode, Node, NodeDescription, NodeEncryption, NodeId, NodeSpec, NodeState, NodeStatus,
         Platform, PublicKey, Resources, Role, ServiceSpec, Task, TaskSpec, TaskState, TaskStatus, Timestamp,
     },
+    plan::dispatcher::TaskReport,
     request::Request,
 };
 use shoal_machine::{CorePlanning, MemberChange, PersistBatch, ProtobufCodec};

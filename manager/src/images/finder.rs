@@ -14,9 +14,8 @@ use crate::{driver::DriverHandle, routing::NodeRouter};
 use shoal_api::v1::{ImageResolveRequest, ImageResolveResponse};
 use shoal_core::{
     model::{NodeId, NodeState, PayloadContent, Platform, Role, TaskId},
-    registry::login_for,
-    store::{StoreView, format},
-    trust::accepts_image,
+    plan::trust::accepts_image,
+    store::{StoreView, format, registry::login_for},
 };
 use std::{
     collections::BTreeMap,

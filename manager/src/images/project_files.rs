@@ -5,7 +5,7 @@
 
 use crate::{driver::DriverHandle, routing::NodeRouter};
 use shoal_api::v1::ProjectFilesRetainRequest;
-use shoal_core::{model::is_project_image, needs, store::StoreView};
+use shoal_core::{data::needs, model::is_project_image, store::StoreView};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{sleep, timeout};
 

@@ -8,10 +8,9 @@ use shoal_api::{
     v1::ErrorCode,
 };
 use shoal_core::{
+    data::needs,
     model::{PayloadContent, Service, UpdateState, is_project_image},
-    needs,
-    registry::login_for,
-    store::{Change, Object, StoreView},
+    store::{Change, Object, StoreView, registry::login_for},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

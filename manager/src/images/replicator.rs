@@ -3,12 +3,12 @@
 //! It runs on the leader and keeps its state in memory. A new leader examines every image again.
 
 use super::{ImageFinder, is_ready, pulling_node, registries, running_nodes, tasks_using};
-use crate::{driver::DriverHandle, leader_tasks::LeaderTask, resolver::ImageResolver, routing::NodeRouter};
+use crate::{driver::DriverHandle, leader::LeaderTask, resolver::ImageResolver, routing::NodeRouter};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use shoal_api::v1;
 use shoal_core::{
+    data::needs::{self, IMAGE_COPIES},
     model::{NodeId, NodeState, is_project_image},
-    needs::{self, IMAGE_COPIES},
     store::StoreView,
 };
 use std::{

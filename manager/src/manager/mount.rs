@@ -7,10 +7,9 @@ use crate::{
     access::{AccessGuard, caller_node, guarded},
     audit::AuditLog,
     authority::CertificateAuthority,
-    backup::ClusterBackups,
     dashboard::TokenAuthenticator,
     images::ImageFinder,
-    problems::ProblemsService,
+    leader::{backup::ClusterBackups, problems::ProblemsService},
     resolver::ImageResolver,
     services::{
         addresses::AddressesService,
@@ -94,13 +93,16 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let host_paths = HostPathsService::new(handle(), components.nodes.clone());
     let resolver = Arc::new(Resolver::new(deps.resolver, finder));
     let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
-    let mirrors = crate::mirrors::MirrorRunner {
+    let mirrors = crate::leader::mirrors::MirrorRunner {
         handle: handle(),
         nodes: components.nodes.clone(),
     };
-    tokio::spawn(components.streams_shutdown.clone().run_until_cancelled_owned(
-        crate::leader_tasks::supervise(&components.handle, mirrors.clone()),
-    ));
+    tokio::spawn(
+        components
+            .streams_shutdown
+            .clone()
+            .run_until_cancelled_owned(crate::leader::supervise(&components.handle, mirrors.clone())),
+    );
     let volumes = VolumesService::new(
         handle(),
         components.volumes.clone(),

@@ -16,7 +16,7 @@ use shoal_api::{
         stream_request, stream_up::Up,
     },
 };
-use shoal_core::{model::NodeId, resolve};
+use shoal_core::{model::NodeId, store::resolve};
 use std::{
     collections::BTreeMap,
     convert::Infallible,

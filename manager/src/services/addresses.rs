@@ -1,12 +1,12 @@
 //! The `FloatingAddresses` service: creates, lists and removes floating addresses.
 
 use super::{control::write::parse_request_id, invalid, volumes::RpcResult, write_error_status};
-use crate::floating::{AddressKeeper, Assignment};
+use crate::leader::floating::{AddressKeeper, Assignment};
 use shoal_api::v1::{self, floating_addresses_server::FloatingAddresses};
 use shoal_core::{
-    floating,
     model::{FloatingAddress, FloatingSpec},
     request::{AddressChange, Request as Write, RoutingChange},
+    routing::floating,
 };
 use std::net::IpAddr;
 use tonic::{Request, Response, Status};

@@ -2,8 +2,8 @@
 
 use super::{control::write::parse_request_id, volumes::RpcResult, write_error_status};
 use crate::{
-    alerts::{self, Message},
     driver::DriverHandle,
+    leader::alerts::{self, Message},
 };
 use reqwest::Url;
 use shoal_api::{
@@ -11,8 +11,8 @@ use shoal_api::{
     v1::{self, ErrorCode, alerts_server::Alerts},
 };
 use shoal_core::{
-    alerts::Notification,
     model::AlertSpec,
+    report::alerts::Notification,
     request::{AlertChange, Request as Write},
 };
 use tonic::{Request, Response};

@@ -3,16 +3,15 @@
 use super::{control::write::parse_request_id, refusal_status, volumes::RpcResult, write_error_status};
 use crate::{
     access::CallScope,
-    autoscaler::AutoscaleRunner,
     driver::{DriverHandle, wall_now},
-    leader_tasks::supervise,
+    leader::{autoscaler::AutoscaleRunner, supervise},
     routing::NodeRouter,
 };
 use shoal_api::v1::{self, automation_server::Automation};
 use shoal_core::{
-    explain,
     model::Service,
-    rebalancer,
+    plan::rebalancer,
+    report::explain,
     request::{AutomationChange, Request as Write},
     store::StoreView,
 };

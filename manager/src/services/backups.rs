@@ -11,17 +11,20 @@ use shoal_api::{
     v1::{self, ErrorCode, backups_server::Backups, data_job::Action},
 };
 use shoal_core::{
-    backup_schedule::CHECK_PERCENT,
-    model::{Backup, BackupStore, CLUSTER_REPOSITORY, StoreLocation},
-    rejection::{Rejection, RejectionCode},
-    request::{BackupReport, OperationRequest, Request as Write, StoreChange},
-    store::format,
-    upgrade,
-    user_scope::volume_filter,
-    volumes::{
-        backups::{self, BackupSource},
-        history::{self, History, Relation},
+    data::{
+        backup_schedule::CHECK_PERCENT,
+        volumes::{
+            backups::{self, BackupSource},
+            history::{self, History, Relation},
+        },
     },
+    model::{Backup, BackupStore, CLUSTER_REPOSITORY, StoreLocation},
+    plan::upgrade,
+    request::{
+        BackupReport, OperationRequest, Request as Write, StoreChange,
+        rejection::{Rejection, RejectionCode},
+    },
+    store::{format, user_scope::volume_filter},
 };
 use std::sync::Arc;
 use tonic::{Request, Response, Status};

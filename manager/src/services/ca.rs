@@ -148,7 +148,7 @@ impl CaService {
         signed: Option<(Identity, String)>,
     ) -> Result<v1::RenewResponse, Status> {
         // Read first, so that the roots and the certificate are at least this new.
-        let root_step = shoal_core::trust::root_step(&self.handle.view());
+        let root_step = shoal_core::plan::trust::root_step(&self.handle.view());
         let (cluster, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
         let role = self.handle.view().node(id).map(|node| node.spec.role);
         let role = role.ok_or_else(|| unknown_node(id.as_str()))?;

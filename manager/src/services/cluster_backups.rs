@@ -4,7 +4,7 @@ mod resume;
 
 use super::{refusal_status, write_error_status};
 use crate::{
-    backup::{BackupError, ClusterBackups, Trigger, blocking, check_cluster},
+    leader::backup::{BackupError, ClusterBackups, Trigger, blocking, check_cluster},
     routing::NodeRouter,
 };
 use shoal_api::{

@@ -19,13 +19,14 @@ use shoal_api::{
     v1::{self, ErrorCode, containers_server::Containers},
 };
 use shoal_core::{
-    containers,
-    dispatcher::Position,
-    model::{Mode, NodeId, RestartPolicy, Service, ServiceSpec, StandaloneSpec, container_id},
+    model::{Mode, NodeId, RestartPolicy, Service, ServiceSpec, StandaloneSpec, container_id, containers},
+    plan::dispatcher::Position,
     request::{ContainerChange, ContainerUpdate, Request as Write, Response as WriteResponse},
-    resolve::{self, ContainerScope},
-    store::StoreView,
-    transfer,
+    store::{
+        StoreView,
+        resolve::{self, ContainerScope},
+        transfer,
+    },
 };
 use shoal_machine::ProposeError;
 use std::{pin::Pin, sync::Arc};

@@ -20,7 +20,7 @@ use write::Attempt;
 use crate::{
     access::{CallScope, Caller},
     driver::DriverHandle,
-    membership::MembershipReconciler,
+    leader::membership::MembershipReconciler,
     routing::NodeRouter,
 };
 use shoal_api::{
@@ -28,9 +28,9 @@ use shoal_api::{
     v1::{self, control_server::Control},
 };
 use shoal_core::{
-    dispatcher::Position,
     model::{NodeId, Service},
-    resolve,
+    plan::dispatcher::Position,
+    store::resolve,
 };
 use std::{pin::Pin, sync::Arc};
 use tokio_stream::Stream;

@@ -26,9 +26,11 @@ use shoal_api::{
     },
 };
 use shoal_core::{
-    dispatcher::{Position, TABLES_VERSION, TaskReport},
-    liveness,
     model::NodeId,
+    plan::{
+        dispatcher::{Position, TABLES_VERSION, TaskReport},
+        liveness,
+    },
     store::StoreView,
 };
 use std::{collections::VecDeque, time::Duration};

@@ -14,10 +14,10 @@ use shoal_api::{
     },
 };
 use shoal_core::{
-    dispatcher::Position,
-    events::{ClusterEvent, EventFilter},
     model::{UserRights, WallTime},
-    user_scope,
+    plan::dispatcher::Position,
+    report::events::{ClusterEvent, EventFilter},
+    store::user_scope,
 };
 use std::{
     sync::Arc,

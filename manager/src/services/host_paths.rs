@@ -1,7 +1,7 @@
 //! The `HostPaths` service, for a worker that lacks the source of a bind mount.
 //!
 //! The leader asks the other nodes to report the task's paths, waits until their descriptions are stored, and
-//! lets `shoal_core::host_paths` decide. The orchestrator moves the task by the same rule.
+//! lets `shoal_core::data::host_paths` decide. The orchestrator moves the task by the same rule.
 
 use crate::{access::caller_node, driver::DriverHandle, routing::NodeRouter};
 use futures::{StreamExt as _, stream};
@@ -10,10 +10,9 @@ use shoal_api::{
     v1::{self, ErrorCode, HostPathAction, host_paths_server::HostPaths},
 };
 use shoal_core::{
-    host_paths,
+    data::host_paths,
     model::{HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, NodeId, Task, TaskId},
-    node_scope::is_node_scoped,
-    store::{StoreView, format},
+    store::{StoreView, format, node_scope::is_node_scoped},
 };
 use std::time::Duration;
 use tokio::time::timeout;

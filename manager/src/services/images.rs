@@ -16,9 +16,9 @@ use shoal_api::{
     v1::{self, ErrorCode, images_server::Images},
 };
 use shoal_core::{
-    dispatcher::Position,
     model::{NodeId, Role, TaskId},
-    registry::{image_registry, login_for, store_login_request},
+    plan::dispatcher::Position,
+    store::registry::{image_registry, login_for, store_login_request},
 };
 use tonic::{Request, Response, Status, Streaming};
 

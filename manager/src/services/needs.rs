@@ -5,7 +5,7 @@ use shoal_api::{
     convert::{Details, status},
     v1::{self, ErrorCode, needs_server::Needs},
 };
-use shoal_core::needs::{self, Need};
+use shoal_core::data::needs::{self, Need};
 use std::{collections::BTreeMap, sync::Arc};
 use tonic::{Request, Response, Status};
 

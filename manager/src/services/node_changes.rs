@@ -16,8 +16,8 @@ use shoal_api::{
     },
 };
 use shoal_core::{
-    events::{NodeChange, ObjectEvent, StandaloneChange, changes_for_node},
     model::{NodeId, Service, WallTime, container_id},
+    report::events::{NodeChange, ObjectEvent, StandaloneChange, changes_for_node},
     store::{Event, StoreView},
 };
 use tokio::sync::mpsc;

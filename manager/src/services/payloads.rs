@@ -18,11 +18,10 @@ use shoal_api::{
     v1::{self, ErrorCode, payloads_server::Payloads},
 };
 use shoal_core::{
-    dispatcher::{Position, payload_contents},
     model::{Payload, PayloadKey, PayloadKind, Version},
+    plan::dispatcher::{Position, payload_contents},
     request::{Request as Write, Response as WriteResponse},
-    resolve,
-    store::StoreView,
+    store::{StoreView, resolve},
 };
 use tonic::{Request, Response, Status};
 

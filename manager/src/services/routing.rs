@@ -7,8 +7,8 @@ mod feed;
 use super::{control::write::parse_request_id, volumes::RpcResult, write_error_status};
 use crate::{
     access::{CallScope, caller_node},
-    acme::route_certificates,
     driver::{DriverHandle, proxy_reports::NodeReport},
+    leader::acme::route_certificates,
 };
 use feed::ConfigFeed;
 use shoal_api::{
@@ -16,11 +16,11 @@ use shoal_api::{
     v1::{self, routing_server::Routing},
 };
 use shoal_core::{
-    autoscaler, canary, explain,
     model::{NodeId, Timestamp, UpdateState},
-    problems,
+    plan::{autoscaler, canary},
+    report::{explain, problems},
     request::{Request as Write, RoutingChange},
-    routes,
+    routing::routes,
     store::{StoreView, format},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Instant};

@@ -14,8 +14,7 @@ use shoal_api::{
 };
 use shoal_core::{
     model::{Node, NodeId, NodeState, ServiceId, Task, TaskState},
-    resolve,
-    store::StoreView,
+    store::{StoreView, resolve},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -8,7 +8,7 @@ use super::{control::write::parse_request_id, refusal_status, write_error_status
 use crate::{
     access::CallScope,
     driver::DriverHandle,
-    volumes::{
+    leader::volumes::{
         VolumeRunner,
         jobs::{JobError, host_name, repository_job},
     },
@@ -24,10 +24,10 @@ use shoal_api::{
     v1::{self, ErrorCode, data_job::Action, volumes_server::Volumes},
 };
 use shoal_core::{
+    data::volumes::{self, backups, usage},
     model::{Backup, IdGen, NodeId, OperationId, Repository},
     request::{OperationRequest, Request as Write, VolumeChange},
-    resolve,
-    volumes::{self, backups, usage},
+    store::resolve,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::timeout};
@@ -43,7 +43,7 @@ const AWAIT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct VolumesService {
     pub(super) handle: DriverHandle,
     pub(super) runner: VolumeRunner,
-    mirrors: crate::mirrors::MirrorRunner,
+    mirrors: crate::leader::mirrors::MirrorRunner,
     /// This manager's node, which opens repositories for it.
     pub(super) node: NodeId,
     /// Held while a job uses the cluster's own repository.
@@ -54,7 +54,7 @@ impl VolumesService {
     pub(crate) fn new(
         handle: DriverHandle,
         runner: VolumeRunner,
-        mirrors: crate::mirrors::MirrorRunner,
+        mirrors: crate::leader::mirrors::MirrorRunner,
         node: NodeId,
         cluster_lock: Arc<Mutex<()>>,
     ) -> Self {
@@ -402,7 +402,7 @@ impl Volumes for VolumesService {
         let (view, progress) = (self.handle.view(), self.runner.progress(&id));
         let sees = CallScope::of(&request)
             .rights()
-            .map(|rights| shoal_core::user_scope::volume_filter(&view, rights));
+            .map(|rights| shoal_core::store::user_scope::volume_filter(&view, rights));
         let operation = view
             .volume_operation(&id)
             .filter(|it| sees.is_none_or(|sees| it.volumes.iter().all(|it| sees(&it.name))))

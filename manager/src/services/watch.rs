@@ -16,9 +16,11 @@ use shoal_api::{
     },
 };
 use shoal_core::{
-    dispatcher::Position,
-    store::{Event, Object, ObjectKind, StoreView},
-    user_scope::{self, ChangeFilter},
+    plan::dispatcher::Position,
+    store::{
+        Event, Object, ObjectKind, StoreView,
+        user_scope::{self, ChangeFilter},
+    },
 };
 use std::collections::BTreeSet;
 use tokio::sync::mpsc;

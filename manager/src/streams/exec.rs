@@ -21,7 +21,7 @@ use shoal_api::{
 };
 use shoal_core::{
     model::{NodeId, Task, TaskState},
-    resolve::{self, ContainerScope},
+    store::resolve::{self, ContainerScope},
 };
 use std::sync::Arc;
 use tokio::sync::mpsc;

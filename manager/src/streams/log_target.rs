@@ -4,8 +4,7 @@
 
 use shoal_core::{
     model::{NodeState, Service, ServiceId, Task, TaskState},
-    resolve,
-    store::StoreView,
+    store::{StoreView, resolve},
 };
 use std::sync::Arc;
 
@@ -43,7 +42,7 @@ pub(super) enum LogTarget {
 pub(super) fn resolve_target(
     view: &StoreView,
     reference: &str,
-) -> Result<LogTarget, shoal_core::rejection::Rejection> {
+) -> Result<LogTarget, shoal_core::request::rejection::Rejection> {
     match resolve::service(view, reference) {
         Ok(service) => Ok(LogTarget::Service(Arc::clone(service))),
         Err(refusal) => match resolve::task(view, reference) {

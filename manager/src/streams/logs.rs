@@ -25,8 +25,8 @@ use shoal_api::{
     },
 };
 use shoal_core::{
-    containers, log_pattern,
-    model::{ServiceId, Slot, Task, TaskId, WallTime},
+    log_pattern,
+    model::{ServiceId, Slot, Task, TaskId, WallTime, containers},
     store::{Event, EventKind, Object, StoreView},
 };
 use source::LogSource;

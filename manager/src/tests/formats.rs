@@ -4,9 +4,9 @@
 use super::lab::Lab;
 use shoal_core::{
     model::{ManagerStatus, NodeDescription, NodeId, NodeState},
+    plan::upgrade::FINALIZE_AFTER,
     request::Request,
     store::{ENTRY_VERSION, OLDEST_VERSION, format::PREVIOUS_RELEASE},
-    upgrade::FINALIZE_AFTER,
 };
 use shoal_machine::{Input, MemberChange, ProposeError};
 use std::time::Duration;

@@ -5,8 +5,8 @@ use crate::{
     storage::{ClusterKey, LogStore, Storage, StorageOwner, WrappingKey},
 };
 use shoal_core::{
-    dispatcher::tables_for,
     model::{ClusterSpec, IdGen, TaskState},
+    plan::dispatcher::tables_for,
     store::{StoreView, format::PREVIOUS_RELEASE},
 };
 use shoal_machine::{CorePlanning, Input, MachineConfig, Now, Output, ProtobufCodec, StateMachine, restore};

@@ -91,8 +91,8 @@ fn parse_node_id(id: &str) -> Result<NodeId, Malformed> {
 mod tests {
     use super::*;
     use shoal_core::{
-        dispatcher::Position,
         model::{IdGen, NodeDescription},
+        plan::dispatcher::Position,
     };
 
     #[test]

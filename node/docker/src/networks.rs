@@ -97,7 +97,7 @@ impl NetworkSummary {
         if spec.internal {
             Vec::new()
         } else if spec.host_gateways || spec.driver.is_underlay() {
-            shoal_core::allocator::gateways(&self.network)
+            shoal_core::plan::allocator::gateways(&self.network)
         } else {
             self.host_gateway.into_iter().collect()
         }

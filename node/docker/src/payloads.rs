@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use shoal_api::v1;
 use shoal_core::{
     model::{Payload, PayloadKind, PayloadSpec},
-    registry::login_registry,
+    store::registry::login_registry,
 };
 use shoal_docker_json::{Dialect, payload, with_stack_label};
 

@@ -14,7 +14,7 @@ use crate::{
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::registry::DOCKER_HUB;
+use shoal_core::store::registry::DOCKER_HUB;
 
 /// The Docker release whose API is served. Clients such as Testcontainers for Java compare the engine's
 /// version with a minimum, which Shoal's own version would not meet.

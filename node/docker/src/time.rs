@@ -63,7 +63,7 @@ fn unix(text: &str) -> Option<i64> {
 
 /// Parses a duration such as `1h30m` into nanoseconds. Saturating at 292 years is harmless.
 fn duration(text: &str) -> Option<i64> {
-    let duration = shoal_core::syntax::parse_duration_lossy(text)?;
+    let duration = shoal_core::model::syntax::parse_duration_lossy(text)?;
     Some(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 

@@ -123,7 +123,8 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     };
     fields.finish()?;
     let is_local = matches!(rpc.driver.as_str(), "" | "local");
-    let reaches_plugin = !is_local && shoal_core::limits::volume(&rpc.labels, &rpc.options).is_none();
+    let reaches_plugin =
+        !is_local && shoal_core::request::limits::volume(&rpc.labels, &rpc.options).is_none();
     let response = app.shoald.local().volume_create(rpc).await;
     let response = response.map_err(|status| match ApiError::from(status) {
         // To Docker clients a driver is a plugin, so an unknown one is 404.

@@ -7,7 +7,7 @@ use hyper::body::Bytes;
 use shoal_api::convert::Malformed;
 use shoal_api::v1::{self, restore_cluster_request::Part};
 use shoal_core::model::{StoreLocation, WallTime};
-use shoal_core::validate::backup::check_location;
+use shoal_core::request::validate::backup::check_location;
 use shoal_manager::restore::BackupChoice;
 use std::io;
 use std::sync::Arc;

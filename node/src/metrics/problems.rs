@@ -1,8 +1,8 @@
 //! The replicas of each service, and the leader's list of problems.
 
 use super::page::Page;
-use shoal_core::explain;
-use shoal_manager::{driver::DriverHandle, problems};
+use shoal_core::report::explain;
+use shoal_manager::{driver::DriverHandle, leader::problems};
 use std::collections::BTreeSet;
 
 pub(super) async fn add(page: &mut Page, handle: &DriverHandle) {

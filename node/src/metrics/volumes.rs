@@ -65,7 +65,7 @@ fn add_mirrors(page: &mut Page, view: &StoreView) {
         page.gauges(
             name,
             help,
-            shoal_core::mirror::all(view).map(|(name, it)| (vec![("volume", name.clone())], value(it))),
+            shoal_core::data::mirror::all(view).map(|(name, it)| (vec![("volume", name.clone())], value(it))),
         );
     };
     gauge(

@@ -13,7 +13,7 @@ use crate::joining::{JoinSpec, request_identity};
 use crate::routes::host_routes_outside;
 use shoal_core::error_chain;
 use shoal_core::model::{AddressPools, Role};
-use shoal_core::transfer::NodeContainers;
+use shoal_core::store::transfer::NodeContainers;
 use shoal_manager::{BootstrapConfig, Manager, RequestedPools};
 
 impl Roles {

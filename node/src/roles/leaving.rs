@@ -11,7 +11,7 @@ use crate::identity::{Identity, Membership};
 use crate::router::ManagerRoute;
 use shoal_core::error_chain;
 use shoal_core::model::{ClusterId, Role, short_container_id};
-use shoal_core::transfer::NodeContainers;
+use shoal_core::store::transfer::NodeContainers;
 use shoal_manager::recover::recover;
 use std::time::Duration;
 use tokio::time::timeout;

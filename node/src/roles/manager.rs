@@ -226,7 +226,11 @@ impl ManagerHost {
         let shutdown = CancellationToken::new();
         let resolver = Arc::new(NodeResolver::new(self.runtime.images().clone()));
         let mut manager = Manager::start(config, listener, resolver, shutdown.clone()).await?;
-        manager.serve_dashboard(self.config.run_dir.join(shoal_core::routes::DASHBOARD_SOCKET));
+        manager.serve_dashboard(
+            self.config
+                .run_dir
+                .join(shoal_core::routing::routes::DASHBOARD_SOCKET),
+        );
         if timeout(SERVING_TIMEOUT, manager.wait_until_serving()).await == Ok(false) {
             return Err(RolesError::Ended(manager.wait().await));
         }

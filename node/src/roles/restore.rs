@@ -13,7 +13,7 @@ use crate::{address, crash};
 use shoal_core::error_chain;
 use shoal_core::model::{Availability, ExternalCa, Role, SecretText, StoreLocation, WallTime};
 use shoal_images::image::{LoadError, Progress};
-use shoal_manager::backup::SavedImage;
+use shoal_manager::leader::backup::SavedImage;
 use shoal_manager::restore::{BackupChoice, OpenedBackup, RestoreConfig, discard_staged};
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};

@@ -22,7 +22,7 @@ use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
 use shoal_core::error_chain;
 use shoal_core::model::Role;
-use shoal_worker::membership::{KnownManager, Membership as SessionMembership};
+use shoal_worker::session::membership::{KnownManager, Membership as SessionMembership};
 use shoal_worker::{ImageServer, NodeIdentity};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -80,7 +80,7 @@ impl Roles {
                 tracing::warn!("the network reconciler is still running; removing the network anyway");
             }
         }
-        shoal_worker::proxy::kill_all(&self.config.run_dir).await;
+        shoal_worker::network::proxy::kill_all(&self.config.run_dir).await;
         shoal_overlay_net::purge(self.net.clone())
             .await
             .map_err(RolesError::Network)?;

@@ -17,7 +17,7 @@ use shoal_api::v1::{self, containers_client::ContainersClient, control_client::C
 use shoal_core::error_chain;
 use shoal_core::model::AddressPools;
 use shoal_core::store::StoreView;
-use shoal_core::transfer::{self, NodeContainers};
+use shoal_core::store::transfer::{self, NodeContainers};
 use shoal_manager::BootstrapError;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

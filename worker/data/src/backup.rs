@@ -24,7 +24,7 @@ use crate::{
 };
 use copies::Copies;
 use rustic_core::{BackupOptions, Id, jiff::Timestamp, repofile::SnapshotFile};
-use shoal_core::{model::Backup, syntax::backup::Excludes};
+use shoal_core::model::{Backup, syntax::backup::Excludes};
 use shoal_data_protocol::{BackupJob, BackupSource, Command, Event};
 use source::{Content, Source};
 use std::{collections::HashSet, sync::Arc};

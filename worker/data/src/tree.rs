@@ -18,7 +18,7 @@ use rustix::{
     io::Errno,
 };
 use serde::{Deserialize, Serialize};
-use shoal_core::syntax::backup::Excludes;
+use shoal_core::model::syntax::backup::Excludes;
 use std::{
     collections::BTreeMap,
     ffi::OsString,

@@ -1,6 +1,6 @@
 //! One node's copy of a mirror: ext4 on DRBD 8.4 on loop devices over preallocated files.
 //!
-//! It carries out the actions of `shoal_core::mirror::protocol` with drbd-utils, and decides nothing. All state is in the kernel
+//! It carries out the actions of `shoal_core::data::mirror::protocol` with drbd-utils, and decides nothing. All state is in the kernel
 //! and in files, so the daemon can restart at any time.
 
 mod backing;

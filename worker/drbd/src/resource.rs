@@ -7,7 +7,7 @@ use crate::{
     programs::{check_host, run, unless_missing},
 };
 use shoal_core::{
-    mirror::protocol::{Action, Disk},
+    data::mirror::protocol::{Action, Disk},
     model::Mirror,
 };
 use std::{

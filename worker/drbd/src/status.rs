@@ -1,7 +1,7 @@
 //! Reads a device's state from `/proc/drbd`, which needs no process and never waits for a disk.
 
 use crate::Resource;
-use shoal_core::mirror::protocol::{Device, Disk, Link};
+use shoal_core::data::mirror::protocol::{Device, Disk, Link};
 use std::{fs, io};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{HeaderValue, StatusCode};
 use md5::{Digest as _, Md5};
 use ring::digest::{SHA256, digest};
-use shoal_core::syntax::route::parse_htpasswd;
+use shoal_core::model::syntax::route::parse_htpasswd;
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex},

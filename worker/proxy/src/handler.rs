@@ -17,7 +17,10 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, hea
 use http_body::Body as _;
 use http_body_util::Either;
 use hyper::{body::Incoming, upgrade::OnUpgrade};
-use shoal_core::{model::HttpRoute, routes::ProxyConfig, syntax::route::HttpUrl};
+use shoal_core::{
+    model::{HttpRoute, syntax::route::HttpUrl},
+    routing::routes::ProxyConfig,
+};
 use std::{borrow::Cow, convert::Infallible, ops::ControlFlow, sync::Arc};
 
 const BAD_URL: Refusal = Refusal(StatusCode::BAD_REQUEST, "the URL is invalid");

@@ -2,7 +2,7 @@
 
 use crate::{body::Refusal, client::Client};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header, request::Parts};
-use shoal_core::{model::RoutingSettings, syntax::route::is_host_name};
+use shoal_core::model::{RoutingSettings, syntax::route::is_host_name};
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},

@@ -100,7 +100,7 @@ mod tests {
     fn memory_is_bounded_and_a_busy_client_stays_limited() {
         let (rates, route) = (
             Rates::default(),
-            shoal_core::syntax::route::parse_route("a:1,rate_limit=1/h").unwrap(),
+            shoal_core::model::syntax::route::parse_route("a:1,rate_limit=1/h").unwrap(),
         );
         assert_eq!(rates.delay(&route, Ipv6Addr::LOCALHOST.into()), None);
         for number in (0_u32..).take(MAX_CLIENTS + 1000) {

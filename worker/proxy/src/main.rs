@@ -33,7 +33,7 @@ use rustix::{
     process::{self, DumpableBehavior, Gid, Resource, Rlimit, Uid},
     thread,
 };
-use shoal_core::routes::{DASHBOARD_SOCKET, PROXY_USER};
+use shoal_core::routing::routes::{DASHBOARD_SOCKET, PROXY_USER};
 use std::{
     io,
     num::NonZero,

@@ -6,9 +6,8 @@
 use crate::{basic_auth::Users, metrics::RouteMetrics, pool::Pool, tls::Certificate};
 use http::HeaderName;
 use shoal_core::{
-    model::{ANY_HOST, HttpRoute, RouteProtocol, ServiceId},
-    routes::{ProxyConfig, auth_target, certificate_key, dashboard_route, secret_key},
-    syntax::route::HttpUrl,
+    model::{ANY_HOST, HttpRoute, RouteProtocol, ServiceId, syntax::route::HttpUrl},
+    routing::routes::{ProxyConfig, auth_target, certificate_key, dashboard_route, secret_key},
 };
 use shoal_http_protocol::RoutedService;
 use std::{

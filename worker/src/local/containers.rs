@@ -1,11 +1,11 @@
 //! `ps`: lists the containers of this node, without contacting a manager.
 
 use super::{LocalService, error_status};
-use crate::board::PostedReport;
 use crate::clock;
-use crate::health::HealthStatus;
-use crate::name::task_of;
-use crate::translate;
+use crate::session::board::PostedReport;
+use crate::tasks::health::HealthStatus;
+use crate::tasks::name::task_of;
+use crate::tasks::translate;
 use shoal_agent_runtime::{ContainerState, ContainerStatus, Mount, MountKind};
 use shoal_api::v1::{self, ErrorCode};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The parts of the running worker that `Local` uses. A node outside a cluster has none.
 
 use super::LocalService;
-use crate::{board::Board, streams::TaskStreams};
+use crate::session::{board::Board, streams::TaskStreams};
 use std::sync::Arc;
 
 impl LocalService {

@@ -21,9 +21,9 @@ use shoal_api::limits::STREAM_CHUNKS;
 use shoal_api::v1::{
     self, ErrorCode, data_job::Action, data_job_event::Event as Reply, data_job_request::Request,
 };
+use shoal_core::data::volumes::history::History;
 use shoal_core::error_chain;
 use shoal_core::model::{Backup, Repository, Retention};
-use shoal_core::volumes::history::History;
 use shoal_data_protocol::{DataProcess, Event, Job, Outcome, STALL_TIMEOUT, STALL_WARNING};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;

@@ -1,7 +1,7 @@
 //! The details of one container for `inspect`: its health log and the paths of its network files.
 
 use super::LocalService;
-use crate::translate;
+use crate::tasks::translate;
 use shoal_api::v1;
 
 impl LocalService {

@@ -6,7 +6,7 @@
 
 use super::{Blob, LocalService, error_status, images::lookup_code, images::parse_reference};
 use crate::clock;
-use crate::name::task_of;
+use crate::tasks::name::task_of;
 use futures::StreamExt;
 use shoal_agent_runtime::ContainerId;
 use shoal_api::v1::{self, ErrorCode, image_removal::Removal};

@@ -4,8 +4,8 @@
 
 use super::images::{parse_reference, reader};
 use super::{Blob, LocalService, error_status, target::Target};
-use crate::board::PostedReport;
 use crate::clock;
+use crate::session::board::PostedReport;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use shoal_agent_runtime::{

@@ -4,8 +4,8 @@
 //! reaches a program that listens only on the loopback device.
 
 use super::{LocalService, error_status};
-use crate::board::PostedReport;
-use crate::network_probe::connect;
+use crate::session::board::PostedReport;
+use crate::tasks::network_probe::connect;
 use futures::{StreamExt as _, stream::BoxStream};
 use shoal_api::convert::{Details, Malformed, status};
 use shoal_api::v1::{ErrorCode, ForwardedData};

@@ -4,7 +4,7 @@
 
 use super::{Blob, LocalService, Progress, error_status, progress};
 use crate::clock;
-use crate::project_files::is_project_files;
+use crate::data::project_files::is_project_files;
 use futures::{Stream, StreamExt};
 use shoal_api::convert::{Details, Malformed, status};
 use shoal_api::limits::CHUNK_BYTES;

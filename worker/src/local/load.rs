@@ -1,7 +1,7 @@
 //! Reads the CPU and request counters for the leader's autoscaler.
 
 use super::LocalService;
-use shoal_core::autoscaler::{LoadQuery, LoadSample};
+use shoal_core::plan::autoscaler::{LoadQuery, LoadSample};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 

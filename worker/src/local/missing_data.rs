@@ -1,7 +1,7 @@
 //! Handlers of the node-local API for volumes and data folders that are missing.
 
 use super::{LocalService, error_status};
-use crate::ledger::{DataLedger, LedgerError};
+use crate::data::ledger::{DataLedger, LedgerError};
 use shoal_api::convert::Malformed;
 use shoal_api::v1::{self, ErrorCode};
 use tonic::Status;

@@ -4,8 +4,8 @@
 //! decided elsewhere.
 
 use super::{LocalService, error_status, target::Target};
-use crate::pauses::PausedContainers;
-use crate::translate;
+use crate::tasks::pauses::PausedContainers;
+use crate::tasks::translate;
 use shoal_agent_runtime::{KillError, PauseError, Signal, TopError};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode};

@@ -1,10 +1,10 @@
 //! Describes a task's service, stack and networks from its assignment, for Docker's API.
 
 use super::LocalService;
-use crate::assignment::AssignedTask;
+use crate::tasks::assignment::AssignedTask;
 use shoal_api::v1;
-use shoal_core::dispatcher::TableNetwork;
 use shoal_core::model::{Meta, Network, NetworkDriver, NetworkId, NetworkSpec, NetworkStatus};
+use shoal_core::plan::dispatcher::TableNetwork;
 
 impl LocalService {
     /// Returns the origin of a service's task, or `None` for a standalone container.

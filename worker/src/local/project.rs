@@ -5,8 +5,8 @@
 mod docker_volumes;
 
 use super::{LocalService, error_status};
-use crate::host_paths::{Action, PathProbe};
-use crate::storage::Storage;
+use crate::data::host_paths::{Action, PathProbe};
+use crate::data::storage::Storage;
 use shoal_agent_runtime::volumes::{SEEDED_DIGEST_LABEL, VolumeError};
 use shoal_api::convert::{Details, HINT_RETRY, status};
 use shoal_api::v1::{self, ErrorCode, HostPathAction};

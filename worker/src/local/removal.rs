@@ -3,7 +3,7 @@
 //! The CLI and Docker's API both end here. If the needs are unknown, nothing is removed.
 
 use super::{LocalService, WorkerView, error_status, images::parse_reference};
-use crate::needs::NeedsError;
+use crate::session::needs::NeedsError;
 use shoal_api::convert::{Details, Malformed, status};
 use shoal_api::v1::{self, ErrorCode};
 use shoal_images::image::{Digest, Progress};

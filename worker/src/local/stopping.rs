@@ -5,8 +5,8 @@
 
 use super::operations::{not_running, parse_signal};
 use super::{LocalService, error_status, target::Target};
-use crate::name::task_of;
-use crate::task::DEFAULT_GRACE;
+use crate::tasks::name::task_of;
+use crate::tasks::task::DEFAULT_GRACE;
 use shoal_agent_runtime::{KillError, Signal};
 use shoal_api::v1::{self, ErrorCode};
 use shoal_core::model::StopOptions;

@@ -5,8 +5,8 @@
 //! runtime lists.
 
 use super::{LocalService, error_status};
-use crate::board::PostedReport;
-use crate::name::task_of;
+use crate::session::board::PostedReport;
+use crate::tasks::name::task_of;
 use shoal_agent_runtime::{ContainerId, ContainerState, ContainerStatus};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::ErrorCode;

@@ -1,10 +1,10 @@
 //! The state of a running worker, as the local service and the daemon read it.
 
-use crate::board::Board;
+use crate::data::storage::Storage;
 use crate::network::{BuildNetwork, NetworkAdmin, NetworkHub};
-use crate::pauses::PausedContainers;
 use crate::session::Contact;
-use crate::storage::Storage;
+use crate::session::board::Board;
+use crate::tasks::pauses::PausedContainers;
 use shoal_core::model::{NodeDescription, NodeProblem, Role};
 use shoal_overlay_net::NetStatus;
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ pub struct NodeFacts {
 #[derive(Clone, Debug)]
 pub struct WorkerView {
     pub(crate) board: Arc<Board>,
-    pub(crate) clients: Arc<crate::clients::AttachedClients>,
+    pub(crate) clients: Arc<crate::tasks::clients::AttachedClients>,
     pub(crate) facts: Arc<NodeFacts>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) contact: watch::Receiver<Contact>,
@@ -42,8 +42,8 @@ pub struct WorkerView {
     pub(crate) storage: Storage,
     /// The current problem with the worker's disk, if any.
     pub(crate) disk: watch::Receiver<Option<NodeProblem>>,
-    pub(crate) usage: crate::usage::RecordedUsage,
-    pub proxy_metrics: crate::proxy::ProxyMetrics,
+    pub(crate) usage: crate::local::usage::RecordedUsage,
+    pub proxy_metrics: crate::network::proxy::ProxyMetrics,
 }
 
 impl WorkerView {

@@ -4,9 +4,9 @@
 //! never pruned.
 
 use super::{LocalService, error_status};
-use crate::assignment::AssignedTask;
 use crate::clock;
-use crate::ledger::DataLedger;
+use crate::data::ledger::DataLedger;
+use crate::tasks::assignment::AssignedTask;
 use shoal_agent_runtime::plugins::{PluginError, plugin_name};
 use shoal_agent_runtime::volumes::{Volume, VolumeError, VolumeSpec};
 use shoal_api::convert::{Details, status};
@@ -31,7 +31,7 @@ impl LocalService {
             seed: None,
             is_project: false,
         };
-        if let Some(error) = shoal_core::limits::volume(&spec.labels, &spec.options) {
+        if let Some(error) = shoal_core::request::limits::volume(&spec.labels, &spec.options) {
             return Err(status(
                 Details::new(ErrorCode::Invalid, error.message).with_field(error.field),
             ));
@@ -250,7 +250,7 @@ fn should_prune(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
 pub(crate) fn is_anonymous(volume: &Volume) -> bool {
     let of_container = volume.name.rsplit_once('-');
     let is_container =
-        |id: &str| crate::name::parse_container_id(id).is_some() || service_of_container(id).is_some();
+        |id: &str| crate::tasks::name::parse_container_id(id).is_some() || service_of_container(id).is_some();
     of_container.is_some_and(|(container, _)| is_container(container))
         || volume.labels.contains_key(ANONYMOUS_LABEL)
 }

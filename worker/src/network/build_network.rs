@@ -168,7 +168,7 @@ impl Drop for AddressLease {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::name::container_of;
+    use crate::tasks::name::container_of;
     use crate::testing::network::task;
     use crate::testing::overlay::FakeOverlay;
 

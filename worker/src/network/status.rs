@@ -4,11 +4,11 @@
 
 use super::node_side::to_range;
 use super::translation::protocol;
-use crate::assignment::AssignedTask;
+use crate::tasks::assignment::AssignedTask;
 use shoal_agent_runtime::{HostProblem, Runtime};
-use shoal_core::devices::is_device_name;
 use shoal_core::model::{NodeCondition, NodeDescription, NodeEncryption, NodeProblem, PathFault, PublicKey};
-use shoal_core::validate::{MAX_DEVICES, MAX_PATHS};
+use shoal_core::plan::devices::is_device_name;
+use shoal_core::request::validate::{MAX_DEVICES, MAX_PATHS};
 use shoal_overlay_net::desired::PortKey;
 use shoal_overlay_net::wireguard::Kind;
 use shoal_overlay_net::{Defect, HostRoute, NetStatus};

@@ -14,15 +14,15 @@ mod wires;
 
 use super::build_network;
 use super::node_side::{NodeNetConfig, to_prefix};
-use crate::assignment::Position;
+use crate::tasks::assignment::Position;
 pub(super) use build::protocol;
 use build::{Entry, Layout, Member, stack_scope};
 use hosts::{NamedTask, Phase};
 use ipnet::IpNet;
 pub(crate) use routes::RoutedServices;
 use service::{ServiceEntries, ServiceTables};
-use shoal_core::dispatcher::{NetworkTables, TableEndpoint, TableNetwork, TableService, TablesDiff};
 use shoal_core::model::{self, NodeId, ServiceId, TaskId};
+use shoal_core::plan::dispatcher::{NetworkTables, TableEndpoint, TableNetwork, TableService, TablesDiff};
 use shoal_overlay_net::desired::{
     GroupId, Network, NetworkId, NodeNet, PortKey, Protocol, Revision, Subinterface, Tables,
 };

@@ -3,9 +3,9 @@
 //! If it kept trying, it would take the original's place at that one's next reboot, with outdated volumes.
 
 use super::{Contact, SessionContext, handle_removal, keep_open};
-use crate::membership::Membership;
-use crate::task::Connectivity;
-use shoal_core::node_identity::CLONED;
+use crate::session::membership::Membership;
+use crate::tasks::task::Connectivity;
+use shoal_core::store::node_identity::CLONED;
 use std::path::PathBuf;
 use tokio::sync::watch;
 

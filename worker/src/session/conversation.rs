@@ -4,13 +4,13 @@
 //! being applied are merged, so a worker that is behind catches up with one disk write and one network change.
 
 use super::{LeaveState, ResumePoint, SessionContext};
-use crate::assignment::{AssignmentUpdate, Position, UpdateError};
 use crate::clock;
-use crate::convert;
 use crate::crash;
-use crate::membership::Membership;
-use crate::supervisor::{ApplyUpdateError, SupervisorMessage};
-use crate::task::Report;
+use crate::session::convert;
+use crate::session::membership::Membership;
+use crate::tasks::assignment::{AssignmentUpdate, Position, UpdateError};
+use crate::tasks::supervisor::{ApplyUpdateError, SupervisorMessage};
+use crate::tasks::task::Report;
 use shoal_api::convert::{AssignmentsJoiner, error_details};
 use shoal_api::limits::{API_VERSION, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, session_down::Down, session_up::Up};

@@ -1,11 +1,11 @@
 //! Tests of the session against a minimal fake manager, without TLS.
 
 use super::*;
-use crate::assignment::{AssignmentSet, AssignmentUpdate, Position, UpdateError};
-use crate::board::PostedReport;
-use crate::name::container_of;
-use crate::supervisor::ApplyUpdateError;
-use crate::task::{Origin, Report};
+use crate::session::board::PostedReport;
+use crate::tasks::assignment::{AssignmentSet, AssignmentUpdate, Position, UpdateError};
+use crate::tasks::name::container_of;
+use crate::tasks::supervisor::ApplyUpdateError;
+use crate::tasks::task::{Origin, Report};
 use crate::testing::assigned;
 use futures::future::BoxFuture;
 use shoal_api::call::{CallError, Connection};

@@ -12,7 +12,6 @@ mod user;
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use shoal_core::{
-    dispatcher::{TaskAssignment, TaskReport},
     model::{
         AddressPools, Availability, BlockIo, Bytes, CdiDevices, CgroupSettings, Cluster, ClusterId,
         ClusterSpec, ClusterStatus, ConsoleSize, ContainerSpec, CpuNanos, DataId, DataRecord, Dependency,
@@ -27,6 +26,7 @@ use shoal_core::{
         TaskState, TaskStatus, Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
         Version, VolumeDriver, VolumeNode, Wait, WaitCode, WallTime,
     },
+    plan::dispatcher::{TaskAssignment, TaskReport},
     store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -826,7 +826,7 @@ impl ValueGen {
             standalone: self.flag(),
             data: self.map(|d| DataId::mint(&mut d.ids)),
             awaits_report: self.flag(),
-            writer_limits: shoal_core::volumes::writers::WriterLimits {
+            writer_limits: shoal_core::data::volumes::writers::WriterLimits {
                 undeclared: self.list(Self::text).into_iter().collect(),
                 is_single: self.flag(),
                 stops_first: self.flag(),

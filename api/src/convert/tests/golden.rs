@@ -9,7 +9,7 @@ use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 use sha2::{Digest, Sha256};
 use shoal_core::{
-    dispatcher::{TablesDiff, TaskAssignment, TaskReport},
+    plan::dispatcher::{TablesDiff, TaskAssignment, TaskReport},
     store::Object,
 };
 use std::{fmt::Write as _, fs, path::PathBuf};

@@ -4,7 +4,7 @@
 
 use crate::{args::Arguments, commands::parse_spec};
 use clap::{Parser, error::ErrorKind};
-use shoal_core::validate;
+use shoal_core::request::validate;
 use std::fmt::Write as _;
 
 struct RejectedValues {

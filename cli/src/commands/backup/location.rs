@@ -5,10 +5,7 @@ use crate::{
     input::read_text_from,
 };
 use anyhow::{Context as _, Result, bail};
-use shoal_core::{
-    model::{S3Bucket, SecretText, StoreLocation},
-    syntax::backup::parse_store_url,
-};
+use shoal_core::model::{S3Bucket, SecretText, StoreLocation, syntax::backup::parse_store_url};
 use std::{
     collections::BTreeSet,
     fs::File,

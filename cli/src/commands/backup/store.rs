@@ -11,9 +11,8 @@ use crate::{
 };
 use anyhow::{Result, anyhow};
 use shoal_api::v1;
-use shoal_core::{
-    model::{BackupStore, Meta, Repository, S3Bucket, SecretText, StoreLocation},
-    syntax::backup::parse_store_url,
+use shoal_core::model::{
+    BackupStore, Meta, Repository, S3Bucket, SecretText, StoreLocation, syntax::backup::parse_store_url,
 };
 use std::path::PathBuf;
 

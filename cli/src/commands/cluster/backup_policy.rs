@@ -8,9 +8,8 @@ use crate::{
 use anyhow::Result;
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::{
-    model::{BackupPolicy, Chunking, ClusterSpec, ClusterStatus, Retention},
-    syntax::backup::parse_retention,
+use shoal_core::model::{
+    BackupPolicy, Chunking, ClusterSpec, ClusterStatus, Retention, syntax::backup::parse_retention,
 };
 use std::time::Duration;
 

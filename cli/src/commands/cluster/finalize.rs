@@ -11,7 +11,7 @@ use crate::{
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::upgrade::list_names;
+use shoal_core::plan::upgrade::list_names;
 use std::time::Duration;
 
 pub(crate) async fn run(client: &Client) -> Result<()> {

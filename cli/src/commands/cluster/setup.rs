@@ -23,7 +23,7 @@ use crate::{
 use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
 use shoal_api::v1;
-use shoal_core::{model::Role, problems::is_distance};
+use shoal_core::{model::Role, report::problems::is_distance};
 use std::{path::PathBuf, time::Duration};
 
 /// The smallest number of managers that survives the loss of one.

@@ -10,7 +10,7 @@ use crate::{
     output::print,
 };
 use anyhow::{Context as _, Result};
-use shoal_core::syntax::CommentStyle;
+use shoal_core::model::syntax::CommentStyle;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ImportArgs {

@@ -7,7 +7,7 @@ use crate::failure::hinted;
 use anyhow::{Context, Result};
 use shoal_core::{
     model::PayloadKind,
-    validate::{MAX_CONFIG_BYTES, MAX_SECRET_BYTES},
+    request::validate::{MAX_CONFIG_BYTES, MAX_SECRET_BYTES},
 };
 use std::{ffi::OsString, fs::File, io::Read};
 

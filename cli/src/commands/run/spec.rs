@@ -11,11 +11,11 @@ use crate::{
     terminal::DetachKeys,
     units::parse_cpus,
 };
+use shoal_core::model::syntax::{RestartError, RestartMode, parse_restart, parse_tmpfs};
 use shoal_core::model::{
     Bytes, CpuNanos, EndpointMode, Mode, Mount, MountSource, REMOVE_AT_END, RestartPolicy, ServiceSpec,
     TaskSpec,
 };
-use shoal_core::syntax::{RestartError, RestartMode, parse_restart, parse_tmpfs};
 use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, Ipv6Addr},

@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 use shoal_api::v1;
 use shoal_core::{
     model::{ReplicaMove, RunState},
-    rebalancer::MAX_PLANNED_MOVES,
+    plan::rebalancer::MAX_PLANNED_MOVES,
 };
 
 #[derive(Clone, Debug, clap::Args)]

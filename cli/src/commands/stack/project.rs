@@ -37,7 +37,7 @@ use shoal_api::{
     v1::{self, ErrorCode, HostPathAction},
 };
 use shoal_core::{
-    host_paths,
+    data::host_paths,
     model::{ContainerSpec, HostPath, MAX_HOST_PATHS, NodeId, NodeState, StackSpec},
     store::format,
 };

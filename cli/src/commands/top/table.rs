@@ -5,8 +5,8 @@
 use crate::view::{service::mode_name, short_id, usage::cells};
 use shoal_api::v1;
 use shoal_core::{
-    explain,
     model::{Node, NodeId, NodeState, Service, ServiceId, Slot, Task, TaskState, UpdateState},
+    report::explain,
     store::StoreView,
 };
 use std::cmp::Reverse;
@@ -206,7 +206,7 @@ fn describe_service(view: &StoreView, service: &Service) -> ([String; 4], Condit
             None if running < desired => ("degraded".to_owned(), Condition::Degraded),
             None => ("running".to_owned(), Condition::Normal),
         };
-    let problem = shoal_core::problems::of_service(view, service, view.now())
+    let problem = shoal_core::report::problems::of_service(view, service, view.now())
         .into_iter()
         .next();
     let severity = if running == 0 {

@@ -14,7 +14,7 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
-use shoal_core::{model::VolumeDriver, volumes::warnings};
+use shoal_core::{data::volumes::warnings, model::VolumeDriver};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]

@@ -12,9 +12,11 @@ use shoal_api::{
     v1::{self, ErrorCode},
 };
 use shoal_core::{
-    host_paths,
+    data::{
+        host_paths,
+        volumes::{self, identity},
+    },
     model::{Node, NodeState},
-    volumes::{self, identity},
 };
 
 pub(super) async fn forget(client: &Client, node: Option<String>, args: NamesArgs) -> Result<()> {

@@ -14,9 +14,8 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
-use shoal_core::{
-    model::{BackupHooks, BackupPolicy, Chunking, Consistency, Hook, Retention},
-    syntax::backup::parse_retention,
+use shoal_core::model::{
+    BackupHooks, BackupPolicy, Chunking, Consistency, Hook, Retention, syntax::backup::parse_retention,
 };
 use std::time::Duration;
 

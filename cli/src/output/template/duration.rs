@@ -41,7 +41,7 @@ fn decimal(number: u64, places: u32) -> String {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use shoal_core::syntax::parse_duration;
+    use shoal_core::model::syntax::parse_duration;
     use std::time::Duration;
 
     #[test]

@@ -10,7 +10,7 @@ use crate::{
     report::{Diagnostic, Report, Severity},
     tree::{Location, Origin},
 };
-use shoal_core::syntax::CommentStyle;
+use shoal_core::model::syntax::CommentStyle;
 use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},

@@ -10,7 +10,7 @@ use crate::{
     reader::{Field, Reader},
     tree::Node,
 };
-use shoal_core::syntax::CommentStyle;
+use shoal_core::model::syntax::CommentStyle;
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Maximum number of referenced files per stack. The most seen in practice is 40.

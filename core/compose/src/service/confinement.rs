@@ -10,8 +10,8 @@ use crate::{
     reader::{Field, Reader},
     tree::Value,
 };
-use shoal_core::{
-    model::{ContainerSpec, Device, IpcMode},
+use shoal_core::model::{
+    ContainerSpec, Device, IpcMode,
     seccomp::Seccomp,
     syntax::{CommentStyle, DeviceRef, SecurityOpt, parse_device, parse_security_opt},
 };

@@ -7,11 +7,9 @@ use crate::{
     keys,
     reader::{Field, Reader},
 };
-use shoal_core::{
-    model::{
-        EndpointMode, FailureAction, Labels, ModeKind, Placement, Preference, RestartCondition,
-        RestartPolicy, UpdateConfig, UpdateOrder,
-    },
+use shoal_core::model::{
+    EndpointMode, FailureAction, Labels, ModeKind, Placement, Preference, RestartCondition, RestartPolicy,
+    UpdateConfig, UpdateOrder,
     syntax::{RestartMode, parse_restart},
 };
 

@@ -9,8 +9,8 @@ use crate::{
     tree::Value,
 };
 use shoal_core::{
-    devices::is_device_name,
     model::{CdiDevices, ContainerSpec, GpuChoice, GpuRequest},
+    plan::devices::is_device_name,
 };
 use std::collections::BTreeMap;
 

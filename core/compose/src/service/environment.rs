@@ -9,7 +9,7 @@ use crate::{
     load::{FileError, file_error_message, read_text, variables::env_file},
     reader::{Field, Reader},
 };
-use shoal_core::syntax::CommentStyle;
+use shoal_core::model::syntax::CommentStyle;
 use std::collections::BTreeMap;
 
 #[derive(Default)]

@@ -5,8 +5,8 @@ use crate::{
     keys,
     reader::{Field, Reader},
 };
-use shoal_core::{
-    model::{BackupHooks, CanarySpec, HttpRoute, NetworkProbe, PayloadKind},
+use shoal_core::model::{
+    BackupHooks, CanarySpec, HttpRoute, NetworkProbe, PayloadKind,
     syntax::route::{parse_percent, parse_promotion, parse_route},
 };
 

@@ -10,10 +10,10 @@ use crate::{
     reader::{Field, Reader},
     volumes::Volume,
 };
+use shoal_core::model::syntax::{VolumeFields, VolumeOptions, parse_tmpfs};
 use shoal_core::model::{
     BindRecursive, Bytes, ContainerSpec, Labels, Mount, MountSource, Propagation, VolumeDriver,
 };
-use shoal_core::syntax::{VolumeFields, VolumeOptions, parse_tmpfs};
 use std::collections::BTreeMap;
 
 /// Reads `key` if this module handles it, and returns whether it does.

@@ -9,9 +9,11 @@ use crate::{
     reader::{Field, Reader},
 };
 use shoal_core::{
-    limits::MAX_PORTS,
-    model::{NetworkMode, PortMode, PublishedPort},
-    syntax::{PortError, PortFields, parse_protocol},
+    model::{
+        NetworkMode, PortMode, PublishedPort,
+        syntax::{PortError, PortFields, parse_protocol},
+    },
+    request::limits::MAX_PORTS,
 };
 use std::collections::BTreeSet;
 

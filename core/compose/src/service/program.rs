@@ -8,8 +8,8 @@ use crate::{
     reader::{Field, Reader},
     tree::Value,
 };
-use shoal_core::{
-    model::{ContainerSpec, LogSpec, Ulimit},
+use shoal_core::model::{
+    ContainerSpec, LogSpec, Ulimit,
     syntax::{WordStyle, Words, split_words},
 };
 

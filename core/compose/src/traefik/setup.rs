@@ -167,7 +167,7 @@ fn ports(service: &Node) -> Vec<(&str, &str)> {
     };
     let ports = items.iter().map(|item| match &item.value {
         Value::Scalar(short) => {
-            let fields = shoal_core::syntax::PortFields::split(&short.text);
+            let fields = shoal_core::model::syntax::PortFields::split(&short.text);
             (fields.address, fields.target)
         }
         _ => ["host_ip", "target"]

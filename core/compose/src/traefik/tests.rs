@@ -1,7 +1,7 @@
 //! Loads files with Traefik's labels or with routes.
 
 use crate::{FileError, Files, Loaded, Options, SourceFile, load};
-use shoal_core::{model::HttpRoute, syntax::route::parse_route};
+use shoal_core::model::{HttpRoute, syntax::route::parse_route};
 
 const USER: &str = "ann:$apr1$salt$0123456789012345678901";
 

@@ -3,8 +3,8 @@
 use crate::{Dialect, Fields, ReadError};
 use serde_json::{Value, json};
 use shoal_core::{
-    log_attributes::{self, LogOrigin},
     model::{Bytes, LogSpec},
+    report::log_attributes::{self, LogOrigin},
 };
 use std::collections::BTreeMap;
 

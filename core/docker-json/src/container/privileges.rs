@@ -3,7 +3,7 @@
 use crate::{Dialect, Fields, ReadError};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
-use shoal_core::{model::ContainerSpec, seccomp::Seccomp};
+use shoal_core::model::{ContainerSpec, seccomp::Seccomp};
 
 pub(super) fn write(container: &ContainerSpec, dialect: Dialect) -> Value {
     let apparmor = match (container.apparmor.as_deref(), dialect) {

@@ -10,8 +10,8 @@ use crate::{
 use ipnet::IpNet;
 use serde_json::{Map, Value, json};
 use shoal_core::{
-    allocator::gateways,
     model::{Network, NetworkSpec},
+    plan::allocator::gateways,
 };
 use std::{collections::BTreeMap, net::IpAddr};
 

@@ -7,16 +7,16 @@ use super::{
     PlanResult, Response, Scope, Transaction, create_container, create_network, needs_manager, quota,
 };
 use crate::{
-    dispatcher::TaskReport,
     model::{
         DesiredState, Meta, NetworkSpec, NodeId, RestartHistory, Revision, RevisionKey, Service, ServiceId,
         StopOptions, Task, TaskState,
     },
-    node_scope,
-    orchestrator::standalone::SLOT,
-    rejection::{Rejection, RejectionCode},
-    store::{ObjectKey, StoreView},
-    transfer::{ExportedContainer, NodeContainers},
+    plan::{dispatcher::TaskReport, orchestrator::standalone::SLOT},
+    request::rejection::{Rejection, RejectionCode},
+    store::{
+        ObjectKey, StoreView, node_scope,
+        transfer::{ExportedContainer, NodeContainers},
+    },
 };
 
 /// The sequence number of an imported task. The container's next task follows it.

@@ -5,10 +5,12 @@
 
 use super::PlanResult;
 use crate::{
-    allocator::node_network_usage,
-    limits::{MAX_NODE_BYTES, MAX_NODE_CONTAINERS, MAX_NODE_NETWORKS, MAX_NODE_PORTS, encoded_bytes},
     model::{NetworkSpec, NodeId},
-    rejection::{Rejection, RejectionCode},
+    plan::allocator::node_network_usage,
+    request::{
+        limits::{MAX_NODE_BYTES, MAX_NODE_CONTAINERS, MAX_NODE_NETWORKS, MAX_NODE_PORTS, encoded_bytes},
+        rejection::{Rejection, RejectionCode},
+    },
     store::StoreView,
 };
 use ipnet::IpNet;

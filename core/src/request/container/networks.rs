@@ -5,18 +5,20 @@
 
 use super::{store_spec, update_spec};
 use crate::{
-    allocator::reserved,
     model::{
         Addresses, Attachment, INGRESS, Network, NetworkMode, NetworkUse, NodeId, Service, ServiceId,
         ServiceSpec, StandaloneSpec, Task, container_id,
     },
-    orchestrator::{
-        standalone::{SLOT, is_up},
-        tasks::is_live,
+    plan::{
+        allocator::reserved,
+        orchestrator::{
+            standalone::{SLOT, is_up},
+            tasks::is_live,
+        },
     },
-    rejection::{Rejection, RejectionCode},
     request::{
         endpoint::{self, networks::find_on},
+        rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
     },
     store::{AddressHolder, StoreView},

@@ -8,11 +8,12 @@ use crate::{
         Addresses, DEFAULT_BRIDGE, INGRESS, Mode, Network, NetworkMode, NodeId, PortMode, ResolvedNetworkUse,
         Service, ServiceSpec, StackNetwork, StackSpec,
     },
-    orchestrator::standalone::is_up,
-    rejection::{Rejection, RejectionCode},
-    request::transaction::PlanResult,
-    resolve,
-    store::StoreView,
+    plan::orchestrator::standalone::is_up,
+    request::{
+        rejection::{Rejection, RejectionCode},
+        transaction::PlanResult,
+    },
+    store::{StoreView, resolve},
 };
 use std::{borrow::Cow, sync::Arc};
 

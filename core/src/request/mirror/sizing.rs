@@ -2,10 +2,13 @@
 
 use super::{check_idle, refusal, store, update};
 use crate::{
-    mirror::{
-        self, MAX_MIRRORS, SIZES,
-        placement::{Group, Probes, check_room},
-        status,
+    data::{
+        mirror::{
+            self, MAX_MIRRORS, SIZES,
+            placement::{Group, Probes, check_room},
+            status,
+        },
+        volumes::{self, identity, owners::has_options},
     },
     model::{Bytes, DataId, Mirror, MirrorPhase, MountSource, NodeId, PROJECT_FOLDER_LABEL},
     request::{
@@ -14,7 +17,6 @@ use crate::{
         volume_record::check_capacity,
     },
     store::{StoreView, format},
-    volumes::{self, identity, owners::has_options},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +53,7 @@ pub(in crate::request) fn deploy(
         {
             (StackAction::Keep, None)
         } else {
-            return Err(crate::confinement::forbidden(format!(
+            return Err(crate::request::confinement::forbidden(format!(
                 "only administrators may create or grow the mirror of volume {name}"
             )));
         };
@@ -77,7 +79,7 @@ pub(super) fn set(
     probes: &mut Probes,
 ) -> PlanResult<(StackAction, Option<String>)> {
     if tx.version < format::MIRRORS {
-        return Err(crate::upgrade::unsupported(tx.version, "a mirrored volume"));
+        return Err(crate::plan::upgrade::unsupported(tx.version, "a mirrored volume"));
     }
     if !SIZES.contains(&size) {
         return Err(refusal(

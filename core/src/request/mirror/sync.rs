@@ -2,15 +2,17 @@
 
 use super::store;
 use crate::{
-    mirror::{self, record::Proposal},
+    data::{
+        mirror::{self, record::Proposal},
+        volumes::{self, holds::is_lost},
+    },
     model::{CopyReport, Generation, Mirror, MirrorPhase, NodeId},
-    rejection::{Rejection, RejectionCode},
     request::{
+        rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
         volume_record::check_capacity,
     },
     store::{StoreView, format},
-    volumes::{self, holds::is_lost},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use super::PlanResult;
 use crate::{
     model::{ENABLE_ICC, ENCRYPTED, MTU_OPTION, NetworkDriver, NetworkSpec, UNDERLAY_OPTIONS},
-    rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode},
 };
 
 const TRUE: &[&str] = &["true", "t", "1"];
@@ -74,7 +74,7 @@ fn is_applied(spec: &NetworkSpec, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate;
+    use crate::request::validate;
 
     fn spec(driver: NetworkDriver, name: &str, value: &str) -> NetworkSpec {
         NetworkSpec {

@@ -5,9 +5,9 @@
 
 use super::{PlanResult, Transaction};
 use crate::{
-    allocator,
     model::{AddressPools, Network, NetworkSpec, NetworkStatus, NodeId, Timestamp},
-    rejection::{Rejection, RejectionCode},
+    plan::allocator,
+    request::rejection::{Rejection, RejectionCode},
     store::{ObjectKey, StoreView},
 };
 use ipnet::IpNet;

@@ -5,9 +5,8 @@
 use super::PlanResult;
 use crate::{
     model::{Network, NetworkSpec},
-    rejection::{Rejection, RejectionCode},
-    resolve,
-    store::StoreView,
+    request::rejection::{Rejection, RejectionCode},
+    store::{StoreView, resolve},
 };
 use std::collections::BTreeMap;
 

@@ -3,12 +3,12 @@
 use super::names;
 use crate::{
     model::{StackId, StackNetwork, StackPayload, StackSpec},
-    rejection::{Rejection, RejectionCode},
     request::{
         network, payload,
+        rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
+        validate,
     },
-    validate,
 };
 use std::collections::BTreeMap;
 

@@ -1,9 +1,6 @@
 //! Prefixes the names in a stack's spec with the name of the stack.
 
-use crate::{
-    model::{RouteTls, StackNetwork, StackPayload, StackSpec},
-    syntax::route::HttpUrl,
-};
+use crate::model::{RouteTls, StackNetwork, StackPayload, StackSpec, syntax::route::HttpUrl};
 use std::collections::BTreeSet;
 
 /// Converts names from the compose file to stored names.

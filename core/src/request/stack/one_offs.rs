@@ -4,9 +4,8 @@
 //! applied already, and usually refuses the newer schema.
 
 use crate::{
-    dependencies,
     model::{Mode, RestartCondition, Service, ServiceSpec, Slot, StackSpec, StartCondition, TaskState},
-    orchestrator::slot,
+    plan::{dependencies, orchestrator::slot},
     store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,9 +3,9 @@
 use super::{Deploy, own_payloads, prefix_field};
 use crate::{
     model::{PayloadContent, PayloadKind, PayloadSpec, StackPayload},
-    rejection::{Rejection, RejectionCode},
     request::{
         payload,
+        rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
     },
 };

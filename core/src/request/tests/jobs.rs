@@ -54,7 +54,7 @@ fn container_name_does_not_start_new_run() {
     world.execute(&Request::CreateService { spec: job(1) });
     let version = world.store.view().service_by_name("web").unwrap().meta.version.0;
     let name = |spec: &mut ServiceSpec| {
-        let label = crate::task_labels::CONTAINER_NAME_LABEL.to_owned();
+        let label = task_labels::CONTAINER_NAME_LABEL.to_owned();
         spec.labels.insert(label, "migration".to_owned());
     };
     let update = world.update(version, name, false);

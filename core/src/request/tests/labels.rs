@@ -1,7 +1,10 @@
 //! Tests that templates see the labels that Swarm adds to a stack's services.
 
 use super::{World, web};
-use crate::{model::*, request::Request, templates};
+use crate::{
+    model::{templates, *},
+    request::Request,
+};
 
 const STACK: &str = "{{index .Service.Labels \"com.docker.stack.namespace\"}}";
 const IMAGE: &str = "{{index .Service.Labels \"com.docker.stack.image\"}}";

@@ -2,9 +2,11 @@
 
 use super::{World, web};
 use crate::{
-    limits::{MAX_ITEMS, MAX_PORTS, MAX_REPLICAS},
     model::*,
-    request::Request,
+    request::{
+        Request,
+        limits::{MAX_ITEMS, MAX_PORTS, MAX_REPLICAS},
+    },
     store::Change,
 };
 

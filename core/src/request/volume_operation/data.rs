@@ -1,11 +1,13 @@
 //! Binds a new operation to the identities of its data, and rejects it if the data is missing.
 
 use crate::{
+    data::volumes::{self, backups, identity},
     model::{DataId, Node, OperationKind, OperationVolume, VolumeOperation},
-    rejection::{Rejection, RejectionCode},
-    request::transaction::{PlanResult, Transaction},
-    resolve,
-    volumes::{self, backups, identity},
+    request::{
+        rejection::{Rejection, RejectionCode},
+        transaction::{PlanResult, Transaction},
+    },
+    store::resolve,
 };
 
 pub(super) fn prepare(tx: &mut Transaction<'_>, operation: &mut VolumeOperation) -> PlanResult<()> {

@@ -5,18 +5,18 @@
 
 use super::data::is_copy;
 use crate::{
+    data::volumes::{self, history::History, holds},
     model::{
         Backup, BackupPolicy, BackupStatus, Node, NodeId, OperationId, OperationKind, OperationStep,
         OperationVolume, RestorePoint, Service, StaleCopy, StaleReason, VolumeNode, VolumeOperation,
         WallTime,
     },
-    rejection::{Rejection, RejectionCode},
     request::{
+        rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
         volume_record::{add_stale, edit, edit_status, identify, place},
     },
-    resolve,
-    volumes::{self, history::History, holds},
+    store::resolve,
 };
 use std::path::Path;
 

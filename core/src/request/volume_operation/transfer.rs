@@ -2,20 +2,21 @@
 
 use super::{OperationPlan, check_no_container, check_ready, describe, progress};
 use crate::{
-    host_paths,
+    data::{
+        host_paths,
+        volumes::{
+            self, backups, holds,
+            usage::{self, DataUser},
+        },
+    },
     model::{Backup, BackupPolicy, Node, NodeId, OperationKind, OperationVolume},
-    rejection::{Rejection, RejectionCode},
+    plan::scheduler::transfer::Followers,
     request::{
+        rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
         volume_record::{check_capacity, track, unused_number},
     },
-    resolve,
-    scheduler::transfer::Followers,
-    store::{StoreView, format},
-    volumes::{
-        self, backups, holds,
-        usage::{self, DataUser},
-    },
+    store::{StoreView, format, resolve},
 };
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -114,7 +115,7 @@ fn moving_group(users: &[DataUser<'_>], mut names: BTreeSet<String>) -> PlanResu
 /// Rejects moving a folder with a node that cannot, or into or over a data folder of the target.
 fn check_folder_move(view: &StoreView, path: &str, from: &Node, target: &Node) -> PlanResult<()> {
     if view.version() < format::DATA_IDENTITIES {
-        return Err(crate::upgrade::unsupported(
+        return Err(crate::plan::upgrade::unsupported(
             view.version(),
             &format!("moving the folder {path}"),
         ));

@@ -7,16 +7,15 @@ use super::{
     AUTOMATION, BACKUPS, DATA_IDENTITIES, ENCRYPTED_NETWORKS, NODE_NETWORKS, NODE_SCOPE, ROLES, ROUTES, SITES,
 };
 use crate::{
-    constraint, container_fields,
     model::{
         Addresses, AutomationSpec, AutomationStatus, BackupPolicy, BackupStore, ClusterSpec, CredentialKind,
         Dependency, HttpRoute, NetworkSpec, NetworkUse, OperationVolume, Protocol, PublishedPort,
         RoutingSpec, S3Bucket, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions,
-        StoreLocation, TaskSpec, UpdateConfig, UpdateState, User, UserRole,
+        StoreLocation, TaskSpec, UpdateConfig, UpdateState, User, UserRole, constraint, container_fields,
     },
-    rejection::Rejection,
+    plan::upgrade,
+    request::rejection::Rejection,
     store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object},
-    upgrade,
 };
 
 /// Rejects changes that need a newer entry format than `version`.

@@ -2,8 +2,8 @@
 
 use super::*;
 use shoal_core::{
-    autoscaler::{self, Autoscaler, LoadSample, SAMPLE_INTERVAL, load_queries},
-    syntax::route::parse_route,
+    model::syntax::route::parse_route,
+    plan::autoscaler::{self, Autoscaler, LoadSample, SAMPLE_INTERVAL, load_queries},
 };
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
-use shoal_core::{rebalancer, request::AutomationChange};
+use shoal_core::{plan::rebalancer, request::AutomationChange};
 
 fn rebalance() -> Request {
     Request::ChangeAutomation(AutomationChange::Rebalance {

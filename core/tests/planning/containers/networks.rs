@@ -1,7 +1,7 @@
 //! Tests of standalone containers' networks: those that belong to a node, and what a stopped container holds.
 
 use super::*;
-use shoal_core::{dispatcher::tables_for, rejection::Rejection};
+use shoal_core::{plan::dispatcher::tables_for, request::rejection::Rejection};
 
 fn bridge(name: &str, node: &NodeId) -> NetworkSpec {
     NetworkSpec {
@@ -195,7 +195,7 @@ fn ports_are_published_only_while_the_container_has_a_network() {
     create_network(&mut world, bridge("app", &nodes[0])).unwrap();
     let mut spec = member("web", &nodes[0], Vec::new());
     spec.ports
-        .extend(shoal_core::syntax::PortFields::split("8080:80").expand().unwrap());
+        .extend(syntax::PortFields::split("8080:80").expand().unwrap());
     let id = create(&mut world, spec);
     let modes = |world: &World| -> Vec<PortMode> {
         let ports = &world.view().service(&id).unwrap().endpoint.ports;

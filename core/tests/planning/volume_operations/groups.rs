@@ -3,11 +3,11 @@
 use super::*;
 use crate::world;
 use shoal_core::{
-    request::Response,
-    volumes::{
+    data::volumes::{
         replacement::{Action, Ending, Job, Replacement},
         warnings::{DataReview, Survey},
     },
+    request::Response,
 };
 
 /// Deploys the stack `s`. Each service is written as `NAME [KEY=VALUE]...`.
@@ -39,7 +39,7 @@ pub(super) fn deploy(world: &mut World, services: &[&str]) -> Result<Response, R
                     container.network = NetworkMode::Networks;
                     spec.routing
                         .routes
-                        .extend(shoal_core::syntax::route::parse_route("a.test:80"));
+                        .extend(syntax::route::parse_route("a.test:80"));
                     spec.automation.autoscale = Some(AutoscaleSpec {
                         min: value.parse().unwrap(),
                         max: 2,
@@ -356,7 +356,7 @@ fn a_sleeping_sidecar_keeps_its_volume_and_wakes_for_its_update() {
     world.request(&Request::ChangeAutomation(sleep)).unwrap();
     calm(&mut world);
     assert!(hosts(&world, "s_side").is_empty());
-    let needs = shoal_core::needs::of(world.view())
+    let needs = shoal_core::data::needs::of(world.view())
         .volumes_on(world.view().node(&one).unwrap(), &["data".to_owned()].into());
     assert!(needs["data"].blocks_removal);
     deploy(&mut world, &["web min=0", "side joins=web volume=data image=b"]).unwrap();

@@ -120,7 +120,7 @@ fn leader_adds_missing_ipv6_pool() {
     harness.settle();
     let view = harness.machine.view();
     let spec = &view.cluster().unwrap().spec;
-    assert_eq!(shoal_core::validate::cluster(spec), []);
+    assert_eq!(shoal_core::request::validate::cluster(spec), []);
     let pool = spec.pools.v6.expect("an IPv6 pool is generated");
     let request = Request::CreateNetwork {
         spec: NetworkSpec {

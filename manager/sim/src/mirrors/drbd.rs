@@ -1,6 +1,6 @@
 //! A model of two DRBD 8.4 devices with protocol C and `resource-and-stonith`. A disk is a set of numbered writes.
 
-use shoal_core::mirror::protocol::{Action, Device, Disk, Link};
+use shoal_core::data::mirror::protocol::{Action, Device, Disk, Link};
 use std::collections::BTreeSet;
 
 /// What a disk's identifiers say about it at a handshake.

@@ -9,10 +9,9 @@ use shoal_core::{
         EndpointMode, FailureAction, JobSchedule, Labels, Mode, Mount, MountSource, NetworkMode, Overlap,
         PayloadKind, PayloadSpec, PayloadUse, Placement, Preference, Resources, RestartCondition,
         RestartPolicy, RoutingSpec, ServiceSpec, StackPayload, StackSpec, StartCondition, TaskSpec,
-        UpdateConfig, UpdateOrder,
+        UpdateConfig, UpdateOrder, syntax::route::parse_route,
     },
     request::Request,
-    syntax::route::parse_route,
 };
 use std::{collections::BTreeMap, time::Duration};
 

@@ -2,14 +2,14 @@
 
 use crate::rng::Rng;
 use shoal_core::{
-    model::{Backup, Consistency, DataId, NodeId, OperationId, OperationStep, Timestamp, VolumeOperation},
-    request::{OperationProgress, Request, VolumeChange},
-    store::StoreView,
-    volumes::{
+    data::volumes::{
         chores::{self, Chore},
         holds,
         replacement::{Action, Ending, Job, Replacement},
     },
+    model::{Backup, Consistency, DataId, NodeId, OperationId, OperationStep, Timestamp, VolumeOperation},
+    request::{OperationProgress, Request, VolumeChange},
+    store::StoreView,
 };
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -3,10 +3,10 @@
 use super::STACK_PREFIX;
 use crate::rng::Rng;
 use shoal_core::{
+    data::volumes::{self, backups, usage},
     model::{BackupStore, Consistency, IdGen, Meta, Node, NodeState, OperationId, SecretText, StoreLocation},
     request::{OperationRequest, Request, RestoredVolume, StoreChange, VolumeChange},
     store::StoreView,
-    volumes::{self, backups, usage},
 };
 use std::{collections::BTreeSet, sync::Arc};
 

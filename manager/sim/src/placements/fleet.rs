@@ -6,8 +6,8 @@
 use super::PlacementBench;
 use shoal_api::convert::{AssignmentsJoiner, split_assignments};
 use shoal_core::{
-    dispatcher::{Assignments, Position, TaskReport},
     model::{NodeDescription, NodeId, PortMode, Protocol, PublishedPort, Task, TaskId, TaskState},
+    plan::dispatcher::{Assignments, Position, TaskReport},
     store::{Event, StoreView},
 };
 use shoal_machine::{Input, Output};

@@ -5,10 +5,9 @@
 
 use super::volume_of;
 use shoal_core::{
-    constraint,
-    model::{DesiredState, Node, Service, Stack, TaskState, WaitOwner},
+    data::volumes,
+    model::{DesiredState, Node, Service, Stack, TaskState, WaitOwner, constraint},
     store::StoreView,
-    volumes,
 };
 use std::sync::Arc;
 

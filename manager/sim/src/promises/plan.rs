@@ -1,8 +1,8 @@
 //! Checks that a stack's plan equals the deploy's report, and that the report equals what the deploy has stored.
 
 use shoal_core::{
-    allocator::TableProgress,
     model::{IdGen, Service, WallTime},
+    plan::allocator::TableProgress,
     request::{self, Request, RequestContext, Response, StackAction},
     store::StoreView,
 };

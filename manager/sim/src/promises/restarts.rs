@@ -3,9 +3,8 @@
 //! The check follows each running task whose node goes down, until the task is back or a user could see a reason for its stop.
 
 use shoal_core::{
-    constraint,
-    dispatcher::tables_for,
-    model::{Availability, DesiredState, NodeState, Slot, Task, TaskId, TaskState},
+    model::{Availability, DesiredState, NodeState, Slot, Task, TaskId, TaskState, constraint},
+    plan::dispatcher::tables_for,
     store::{Event, Object, StoreView},
 };
 use std::{collections::BTreeSet, sync::Arc};

@@ -2,8 +2,8 @@
 
 use crate::operator::{DiskAction, STACK_PREFIX};
 use shoal_core::{
-    dispatcher::TaskAssignment,
     model::{DataId, DataRecord, IdGen, MountSource, NodeDescription},
+    plan::dispatcher::TaskAssignment,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,12 +10,12 @@ use crate::{
     rng::Rng,
 };
 use shoal_core::{
-    dispatcher::{TaskAssignment, TaskReport},
+    data::volumes::writers::{self, Writer},
     model::{
         CONTAINER_LOST, DesiredState, RUN_OF, RestartCondition, ServiceId, Slot, TaskId, TaskState,
         TaskStatus, Timestamp, Wait, WaitCode, WallTime,
     },
-    volumes::writers::{self, Writer},
+    plan::dispatcher::{TaskAssignment, TaskReport},
 };
 
 /// The longest time that a process takes to stop.

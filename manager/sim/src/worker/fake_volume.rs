@@ -1,8 +1,8 @@
 //! The volume of a fake worker, which can go missing, and whose record the worker can lose.
 
 use shoal_core::{
-    dispatcher::Assignments,
     model::{DataId, DataRecord, IdGen, MountSource},
+    plan::dispatcher::Assignments,
 };
 use std::collections::BTreeMap;
 

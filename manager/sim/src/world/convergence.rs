@@ -8,11 +8,10 @@ use crate::{
     promises::placement,
 };
 use shoal_core::{
-    dependencies,
+    data::volumes::chores,
     model::{DesiredState, Mode, NodeState, Service, Task, TaskState, UpdateState, WaitCode, WaitOwner},
-    restart,
+    plan::{dependencies, restart},
     store::StoreView,
-    volumes::chores,
 };
 
 impl World {

@@ -13,9 +13,9 @@ use crate::{
 };
 use shoal_core::{
     model::{IdGen, ManagerStatus, NodeId, Role},
+    plan::upgrade,
     request::Request,
     store::{ENTRY_VERSION, StoreView, format::PREVIOUS_RELEASE},
-    upgrade,
 };
 
 /// Members may go back to the last release until the first time. Finalisation is requested from the second.

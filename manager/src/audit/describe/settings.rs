@@ -6,10 +6,9 @@
 use serde_json::{Value, to_value};
 use shoal_api::v1;
 use shoal_core::{
-    differences::between_policies,
     model::{ClusterSpec, NodeSpec},
-    resolve,
-    store::StoreView,
+    report::differences::between_policies,
+    store::{StoreView, resolve},
 };
 use std::collections::BTreeSet;
 

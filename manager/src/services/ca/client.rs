@@ -13,8 +13,7 @@ use shoal_api::{
 };
 use shoal_core::{
     model::{ClusterId, Credential, CredentialKind},
-    rejection::RejectionCode,
-    request::{Request as Write, UserChange},
+    request::{Request as Write, UserChange, rejection::RejectionCode},
 };
 use shoal_machine::ProposeError;
 use tonic::Status;

@@ -9,8 +9,8 @@ use shoal_api::{
 };
 use shoal_core::{
     model::{CredentialKind, Node, NodeState, RotationPhase},
+    plan::trust::root_step,
     store::StoreView,
-    trust::root_step,
 };
 use tonic::Status;
 

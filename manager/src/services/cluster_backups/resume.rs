@@ -10,8 +10,8 @@ use shoal_api::{
     v1::{self, ErrorCode},
 };
 use shoal_core::{
-    hold::{Difference, NodeTask, NodeTasks, differences},
     model::{NodeId, NodeState, TaskState},
+    report::hold::{Difference, NodeTask, NodeTasks, differences},
     request::Request,
     store::StoreView,
 };

@@ -9,8 +9,10 @@ use shoal_api::{
     v1::{self, ContainerCondition as Condition},
 };
 use shoal_core::{
-    containers::{ContainerPhase, has_run, state},
-    model::{Service, ServiceId, Task, TaskState, TaskStatus},
+    model::{
+        Service, ServiceId, Task, TaskState, TaskStatus,
+        containers::{ContainerPhase, has_run, state},
+    },
     store::{Event, EventKind, Object, StoreView},
 };
 use std::sync::Arc;

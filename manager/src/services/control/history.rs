@@ -10,11 +10,11 @@ use super::{
 use crate::access::CallScope;
 use shoal_api::v1;
 use shoal_core::{
-    differences,
-    dispatcher::Position,
     model::{Revision, Version},
+    plan::dispatcher::Position,
+    report::differences,
     request::{Request, Response, UpdateTarget},
-    resolve, stack_history,
+    store::{resolve, stack_history},
 };
 use std::sync::Arc;
 use tonic::Status;

@@ -14,9 +14,11 @@ use shoal_api::{
     v1::{ErrorCode, ImageInspectRequest},
 };
 use shoal_core::{
-    limits,
     model::{NodeId, PayloadContent, ServiceSpec, StackSpec, TaskSpec, project_digest},
-    rejection::{FieldError, Rejection},
+    request::{
+        limits,
+        rejection::{FieldError, Rejection},
+    },
     store::StoreView,
 };
 use std::{

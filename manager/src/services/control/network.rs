@@ -10,13 +10,11 @@ use super::{
 use crate::access::CallScope;
 use shoal_api::v1;
 use shoal_core::{
-    containers,
-    dispatcher::Position,
-    explain,
-    model::{Network, NetworkId, NodeId, Service, StackId, Task},
+    model::{Network, NetworkId, NodeId, Service, StackId, Task, containers},
+    plan::dispatcher::Position,
+    report::explain,
     request::{Request, Response},
-    resolve,
-    store::StoreView,
+    store::{StoreView, resolve},
 };
 use std::{collections::BTreeMap, sync::Arc};
 use tonic::Status;

@@ -7,13 +7,15 @@ use super::{
     ControlService, node_reference, refusal_status,
     write::{parse_spec, unexpected_response},
 };
-use crate::{driver::WriteError, membership::check_quorum_after_removal, services::write_error_status};
+use crate::{
+    driver::WriteError, leader::membership::check_quorum_after_removal, services::write_error_status,
+};
 use shoal_api::{convert::Malformed, identity::JoinToken, v1};
 use shoal_core::{
+    data::volumes::warnings,
     model::{NodeId, NodeSpec, Role, Version},
     request::{Request, Response},
-    resolve,
-    volumes::warnings,
+    store::resolve,
 };
 use shoal_machine::{MemberChange, ProposeError};
 use tonic::Status;

@@ -11,11 +11,10 @@ use shoal_api::{
     v1,
 };
 use shoal_core::{
-    dispatcher::Position,
-    explain,
     model::{DesiredState, Node, NodeId, Resources, RevisionKey, Service, Stack, Task, TaskState, Timestamp},
-    resolve,
-    store::StoreView,
+    plan::dispatcher::Position,
+    report::explain,
+    store::{StoreView, resolve},
 };
 use shoal_machine::MemberProgress;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Collects the facts about nodes and images that `shoal_core::volumes::warnings` needs.
+//! Collects the facts about nodes and images that `shoal_core::data::volumes::warnings` needs.
 //!
 //! A survey never fails a write. Nodes and registries that do not respond in time are left out.
 
@@ -6,9 +6,9 @@ use super::ControlService;
 use futures::{StreamExt as _, stream};
 use shoal_api::v1;
 use shoal_core::{
+    data::volumes::warnings::{DataReview, NodeSurvey, Survey, SurveyQueries, SurveyedPath},
     model::{HostPath, MAX_HOST_PATHS, NodeId, NodeState, Role, ServiceId, VolumeDriver},
     store::StoreView,
-    volumes::warnings::{DataReview, NodeSurvey, Survey, SurveyQueries, SurveyedPath},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},

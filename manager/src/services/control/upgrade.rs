@@ -3,9 +3,9 @@
 use super::ControlService;
 use shoal_api::v1;
 use shoal_core::{
+    plan::upgrade,
     request::Request,
     store::{ENTRY_VERSION, StoreView},
-    upgrade,
 };
 use tonic::Status;
 

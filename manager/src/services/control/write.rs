@@ -7,14 +7,14 @@ use super::{ControlService, images, refusal_status, survey::SurveyOptions, write
 use crate::access::{CallScope, Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
-    allocator::TableProgress,
-    dispatcher::Position,
+    data::volumes::warnings::{self, DataReview},
     model::{ClusterSpec, IdGen, RequestId, Service, ServiceSpec, StackSpec, Version},
-    rejection::{Rejection, RejectionCode},
-    request::{self, Request, RequestContext, Response},
-    resolve,
-    store::{Change, StoreView, format},
-    volumes::warnings::{self, DataReview},
+    plan::{allocator::TableProgress, dispatcher::Position},
+    request::{
+        self, Request, RequestContext, Response,
+        rejection::{Rejection, RejectionCode},
+    },
+    store::{Change, StoreView, format, resolve},
 };
 use tonic::Status;
 
@@ -163,7 +163,7 @@ impl ControlService {
         } = message;
         let source = if inactive.is_some() {
             let mut file: StackSpec = parse_spec(inactive)?;
-            images::check_limits(shoal_core::limits::stack(&file))?;
+            images::check_limits(request::limits::stack(&file))?;
             scope.check_images(
                 &self.handle.view(),
                 file.services.values().flat_map(|it| it.task.container.images()),
@@ -317,7 +317,7 @@ impl ControlService {
         attempt: Attempt,
     ) -> Result<v1::DeployStackResponse, Status> {
         let mut spec: StackSpec = parse_spec(message.spec)?;
-        images::check_limits(shoal_core::limits::stack(&spec))?;
+        images::check_limits(request::limits::stack(&spec))?;
         scope.check_images(
             &self.handle.view(),
             spec.services.values().flat_map(|it| it.task.container.images()),
@@ -334,7 +334,7 @@ impl ControlService {
             spec,
             prune: message.prune,
         });
-        let runner = crate::mirrors::MirrorRunner {
+        let runner = crate::leader::mirrors::MirrorRunner {
             handle: self.handle.clone(),
             nodes: self.nodes.clone(),
         };
@@ -496,7 +496,7 @@ impl ControlService {
             given.backup.take_if(|_| message.remove_backup);
         }
         let spec: ClusterSpec = parse_spec(given)?;
-        crate::acme::check_keys(&self.handle.view(), &spec.routing.options)
+        crate::leader::acme::check_keys(&self.handle.view(), &spec.routing.options)
             .map_err(|error| crate::services::invalid(error.to_string()))?;
         let warning = spec
             .backup

@@ -12,11 +12,10 @@ use shoal_api::{
     v1::{self, ErrorCode, Hello, SessionUp, session_up::Up},
 };
 use shoal_core::{
-    dispatcher::{Position, TABLES_VERSION},
     model::{NodeDescription, NodeId, NodeState},
-    node_identity,
-    store::StoreView,
-    validate,
+    plan::dispatcher::{Position, TABLES_VERSION},
+    request::validate,
+    store::{StoreView, node_identity},
 };
 use tonic::{Status, Streaming};
 

@@ -4,7 +4,7 @@
 
 use crate::driver::DriverHandle;
 use shoal_api::{convert::split_assignments, v1};
-use shoal_core::dispatcher::{Position, SessionStart};
+use shoal_core::plan::dispatcher::{Position, SessionStart};
 use std::{pin::Pin, sync::Arc};
 use tokio::{
     sync::Mutex,

@@ -5,9 +5,9 @@
 use crate::{driver::DriverHandle, node_events::NodeEvents, services::members::manager_addresses};
 use shoal_api::v1;
 use shoal_core::{
-    dispatcher::Position,
     model::{NodeId, Role},
-    routes::dashboard_host,
+    plan::dispatcher::Position,
+    routing::routes::dashboard_host,
     store::StoreView,
 };
 use tokio::sync::watch;
@@ -24,7 +24,10 @@ pub(crate) async fn sync_roster(handle: DriverHandle, roster: watch::Sender<()>)
 /// Returns a node's membership message, or `None` if the node was removed. The manager list is rotated per node to
 /// spread the sessions.
 pub(super) fn membership(view: &StoreView, node: &NodeId) -> Option<v1::Membership> {
-    let (role, step) = (view.node(node)?.spec.role, shoal_core::trust::root_step(view));
+    let (role, step) = (
+        view.node(node)?.spec.role,
+        shoal_core::plan::trust::root_step(view),
+    );
     let mut managers = manager_addresses(view);
     let number: usize = node.as_str().bytes().map(usize::from).sum();
     if let Some(first) = number.checked_rem(managers.len()) {
@@ -34,8 +37,8 @@ pub(super) fn membership(view: &StoreView, node: &NodeId) -> Option<v1::Membersh
         role: v1::Role::from(role).into(),
         managers,
         serves_dashboard: role == Role::Manager && dashboard_host(view).is_some(),
-        addresses: crate::floating::of_node(view, view.node(node)?),
-        mirrors: crate::mirrors::of_node(view, node),
+        addresses: crate::leader::floating::of_node(view, view.node(node)?),
+        mirrors: crate::leader::mirrors::of_node(view, node),
         due_root_step: if view.node(node)?.root_step == step {
             0
         } else {

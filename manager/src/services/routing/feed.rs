@@ -4,7 +4,7 @@ use crate::driver::DriverHandle;
 use shoal_api::v1::{self, proxy_config_change::Change};
 use shoal_core::{
     model::NodeId,
-    routes::{ProxyConfig, ProxyConfigs},
+    routing::routes::{ProxyConfig, ProxyConfigs},
 };
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{

@@ -4,7 +4,7 @@
 //! The manager's own node acts as the worker.
 
 use super::*;
-use shoal_core::dispatcher::{NetworkTables, TablesDiff};
+use shoal_core::plan::dispatcher::{NetworkTables, TablesDiff};
 
 fn network(name: &str) -> v1::CreateNetworkRequest {
     v1::CreateNetworkRequest {
@@ -387,7 +387,7 @@ async fn reconnecting_worker_receives_only_missed_changes() {
         .receive_until(&mut session, |worker| worker.tables.services.len() == 2)
         .await;
 
-    let ours = shoal_core::dispatcher::TABLES_VERSION;
+    let ours = shoal_core::plan::dispatcher::TABLES_VERSION;
     for (resume_version, history, prev, services) in [
         (ours, history, held, 1),
         (ours - 1, history, None, 2),

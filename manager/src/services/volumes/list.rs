@@ -1,13 +1,12 @@
 //! Lists the volumes of all nodes, with their users, backups and sizes.
 
-use crate::{access::CallScope, volumes::jobs::NodeJobs};
+use crate::{access::CallScope, leader::volumes::jobs::NodeJobs};
 use futures::{StreamExt as _, stream};
 use shoal_api::v1::{self, VolumeState, data_job::Action};
 use shoal_core::{
+    data::volumes::{backups, identity, usage},
     model::{NodeId, NodeState},
-    store::StoreView,
-    user_scope,
-    volumes::{backups, identity, usage},
+    store::{StoreView, user_scope},
 };
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
@@ -103,19 +102,19 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
 }
 
 fn add_mirrors(view: &StoreView, rows: &mut BTreeMap<(String, NodeId), v1::VolumeSummary>) {
-    for (name, it) in shoal_core::mirror::all(view) {
+    for (name, it) in shoal_core::data::mirror::all(view) {
         let node = &it.primary.node;
         let unreported = || {
             summary(
                 name,
                 node,
-                shoal_core::mirror::status::host(view, node),
+                shoal_core::data::mirror::status::host(view, node),
                 VolumeState::Missing,
             )
         };
         rows.entry((name.clone(), node.clone()))
             .or_insert_with(unreported)
-            .mirror = Some(crate::mirrors::summary(view, name, it));
+            .mirror = Some(crate::leader::mirrors::summary(view, name, it));
     }
 }
 

@@ -1,21 +1,23 @@
 //! The `Mirrors` service, and the part of moves and recoveries that concerns mirrors.
 
 use super::{RpcResult, VolumesService, record};
-use crate::{access::caller_node, mirrors::lists};
+use crate::{access::caller_node, leader::mirrors::lists};
 use shoal_api::batch::BatchItem as _;
 use shoal_api::{
     convert::{Malformed, error_details},
     v1::{self, ErrorCode, change_mirror_request::Change, mirrors_server::Mirrors},
 };
 use shoal_core::{
-    mirror::{
-        self,
-        placement::{self, Probes},
-        status, steering,
+    data::{
+        mirror::{
+            self,
+            placement::{self, Probes},
+            status, steering,
+        },
+        volumes::holds::is_lost,
     },
     model::{Handover, NodeId},
     request::{MirrorChange, MirrorSync, Request as Write},
-    volumes::holds::is_lost,
 };
 use std::collections::BTreeSet;
 use tonic::{Request, Response, Status};
@@ -168,7 +170,7 @@ impl VolumesService {
             let target = to.cloned().or(it.standby.as_ref().map(|it| it.node.to_string()));
             let id = target
                 .as_ref()
-                .and_then(|it| shoal_core::resolve::node(&view, it).ok());
+                .and_then(|it| shoal_core::store::resolve::node(&view, it).ok());
             response
                 .mirrors
                 .insert(name.clone(), id.map(|it| it.id.to_string()).unwrap_or_default());

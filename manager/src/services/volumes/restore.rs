@@ -6,12 +6,12 @@ use shoal_api::{
     v1::{self, ErrorCode},
 };
 use shoal_core::{
-    model::{Backup, NodeId, WallTime},
-    request::{OperationRequest, RestoredVolume},
-    volumes::{
+    data::volumes::{
         backups::{self, BackupSource, LostGroup},
         history::{self, BackupQuery, Candidates, History},
     },
+    model::{Backup, NodeId, WallTime},
+    request::{OperationRequest, RestoredVolume},
 };
 use tonic::Status;
 

@@ -22,7 +22,7 @@ use shoal_api::{
         self, image_build_context, image_build_progress::Progress, image_build_request::Request as BuildInput,
     },
 };
-use shoal_core::registry::image_registry;
+use shoal_core::store::registry::image_registry;
 use shoal_dockerfile::{NamedContext, Options, Plan, Platform, Source, parse};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::mpsc;

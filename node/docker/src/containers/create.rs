@@ -25,11 +25,11 @@ use super::{
 use crate::error::ApiError;
 use serde_json::{Value, json};
 use shoal_api::v1;
+use shoal_core::model::syntax::parse_protocol;
 use shoal_core::model::{
     EndpointMode, Mode, Mount, MountSource, NetworkMode, PortMode, Protocol, PublishedPort, REMOVE_AT_END,
     ServiceSpec,
 };
-use shoal_core::syntax::parse_protocol;
 use shoal_docker_json::Fields;
 use std::collections::BTreeSet;
 
@@ -171,7 +171,7 @@ fn check_limits(
             )));
         }
     }
-    match shoal_core::limits::service(spec).first() {
+    match shoal_core::request::limits::service(spec).first() {
         Some(fault) => Err(ApiError::bad_request(format!(
             "{}: {}",
             fault.field, fault.message

@@ -14,8 +14,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use shoal_api::v1;
 use shoal_core::{
-    log_attributes::{self, LogOrigin},
     model::{Revision, Service},
+    report::log_attributes::{self, LogOrigin},
 };
 use shoal_docker_json::service::notation;
 use std::collections::BTreeMap;

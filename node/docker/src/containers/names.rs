@@ -2,7 +2,7 @@
 
 use crate::error::ApiError;
 use shoal_api::v1;
-use shoal_core::validate::is_container_name;
+use shoal_core::request::validate::is_container_name;
 
 /// Returns a valid name without its leading slash.
 pub(super) fn check(name: &str) -> Result<&str, ApiError> {

@@ -15,9 +15,9 @@ use crate::{networks::NetworkSummary, time::seconds};
 use network::{EndpointView, assigned_endpoints, task_endpoints};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, ContainerPhase};
+use shoal_core::model::syntax::RestartMode;
+use shoal_core::model::task_labels::TaskOrigin;
 use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, PublishedPort, Service, ServiceSpec, Slot, Task};
-use shoal_core::syntax::RestartMode;
-use shoal_core::task_labels::TaskOrigin;
 use std::collections::BTreeMap;
 
 /// Docker's exit code for a container whose exit was not recorded, for example because the node lost power.

@@ -93,7 +93,7 @@ fn capture<'a>(pattern: &str, text: &'a str) -> Option<Vec<&'a str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_core::{resolve, store::StoreView};
+    use shoal_core::store::{StoreView, resolve};
 
     fn translated(message: &str) -> (u16, String) {
         let (status, text) = translate(message).unwrap();

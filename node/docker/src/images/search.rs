@@ -8,7 +8,7 @@ use crate::{
 };
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::registry::image_registry;
+use shoal_core::store::registry::image_registry;
 
 /// Docker's default and maximum number of results.
 const DEFAULT_LIMIT: u32 = 25;

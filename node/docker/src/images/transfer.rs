@@ -20,7 +20,7 @@ use shoal_api::{
     limits::CHUNK_BYTES,
     v1::{self, image_import_request},
 };
-use shoal_core::registry::image_registry;
+use shoal_core::store::registry::image_registry;
 use shoal_docker_json::container::image::split;
 use std::io;
 

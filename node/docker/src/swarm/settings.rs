@@ -60,7 +60,9 @@ fn raft(spec: &v1::ClusterSpec) -> Value {
 
 /// Returns Docker's `ForceRotate`, which a client raises to start a rotation of the root CA.
 pub(super) fn rotations(trust: &v1::Trust) -> u64 {
-    trust.root_step.div_ceil(shoal_core::trust::STEPS_PER_ROTATION)
+    trust
+        .root_step
+        .div_ceil(shoal_core::plan::trust::STEPS_PER_ROTATION)
 }
 
 /// Returns whether this `ForceRotate` starts a rotation. The value is not stored, so only the next one can.
@@ -217,7 +219,7 @@ mod tests {
     #[test]
     fn only_the_next_counter_starts_a_rotation() {
         let mut trust = v1::Trust {
-            root_step: 2 * shoal_core::trust::STEPS_PER_ROTATION,
+            root_step: 2 * shoal_core::plan::trust::STEPS_PER_ROTATION,
             ..v1::Trust::default()
         };
         let results = [0, 1, 2, 3, 7].map(|it| starts_rotation(it, &trust).ok());

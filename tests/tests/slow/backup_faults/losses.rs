@@ -143,7 +143,7 @@ impl Site {
             let password = self
                 .one
                 .shoal(&["backup", "store", "password", "--volume", name, "far"])?;
-            let path = shoal_core::volumes::backups::repository_path(name, 1);
+            let path = shoal_core::data::volumes::backups::repository_path(name, 1);
             let restic = Restic::folder(&self.store.join(path), password.trim());
             until(&format!("a backup of {name}"), WAIT_TIMEOUT * 3, || {
                 let found = restic.run(&["dump", "latest", "/_data/id"])?;

@@ -1,7 +1,7 @@
 //! Takes the same steps with real DRBD and with the simulator's model of it, and compares their states and writes.
 
 use anyhow::{Context, Result, bail, ensure};
-use shoal_core::mirror::protocol::{Action, Device, Disk, Link};
+use shoal_core::data::mirror::protocol::{Action, Device, Disk, Link};
 use shoal_sim::DrbdModel;
 use shoal_tests::{Lan, Machine, until};
 use std::time::Duration;

@@ -5,7 +5,7 @@
 //! Following these links back from the final value therefore finds every write that took effect.
 
 use anyhow::{Result, bail};
-use shoal_core::check::Registers;
+use shoal_core::store::check::Registers;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,

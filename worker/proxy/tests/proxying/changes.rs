@@ -3,9 +3,9 @@
 use crate::rig::{Rig, TIMEOUT, assert_has, header, read_message, task, write};
 use anyhow::{Context, Result, ensure};
 use shoal_core::{
-    dispatcher::TableCanary,
     model::{CANARY_SLOT_BASE, RouteProtocol, Timestamp},
-    routes::MovedPort,
+    plan::dispatcher::TableCanary,
+    routing::routes::MovedPort,
 };
 use shoal_tests::until;
 use std::io::read_to_string;

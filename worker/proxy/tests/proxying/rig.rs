@@ -2,9 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use shoal_core::{
-    model::{IdGen, ServiceId, Slot},
-    routes::ProxyConfig,
-    syntax::route::parse_route,
+    model::{IdGen, ServiceId, Slot, syntax::route::parse_route},
+    routing::routes::ProxyConfig,
 };
 use shoal_http_protocol::{Command, Listeners, ProxyPaths, ProxyProcess, RoutedService, RoutedTask, Status};
 use std::{

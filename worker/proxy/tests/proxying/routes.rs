@@ -2,7 +2,7 @@
 
 use crate::rig::{Rig, TIMEOUT, assert_has, read_message, write};
 use anyhow::Result;
-use shoal_core::{model::SecretText, routes::secret_key};
+use shoal_core::{model::SecretText, routing::routes::secret_key};
 use shoal_tests::until;
 
 #[test]

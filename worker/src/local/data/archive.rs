@@ -11,8 +11,8 @@ use shoal_agent_runtime::volumes::{DataPlace, Volumes};
 use shoal_api::convert::{Details, status};
 use shoal_api::limits::{CHUNK_BYTES, STREAM_CHUNKS};
 use shoal_api::v1::{self, ErrorCode, volume_export_response::Response, volume_import_request::Request};
+use shoal_core::data::volumes::{is_path, noun};
 use shoal_core::model::MAX_HOST_PATH_BYTES;
-use shoal_core::volumes::{is_path, noun};
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::slice::from_ref;
@@ -207,12 +207,12 @@ impl NodeData {
             )));
         }
         let folders = self.folders().await?;
-        Ok(shoal_core::volumes::identity::enclosing(path).any(|folder| folders.contains(folder)))
+        Ok(shoal_core::data::volumes::identity::enclosing(path).any(|folder| folders.contains(folder)))
     }
 
     /// Fails if the data, or a folder that contains it, is missing. Leaves out the innermost `skipped` of them.
     async fn verify_enclosing(&self, name: &str, skipped: usize) -> JobResult<()> {
-        for name in Vec::from_iter(shoal_core::volumes::identity::enclosing(name).skip(skipped)) {
+        for name in Vec::from_iter(shoal_core::data::volumes::identity::enclosing(name).skip(skipped)) {
             self.ledger.verify(name, None).await?;
         }
         Ok(())

@@ -2,8 +2,8 @@
 
 use super::sources::DataSource;
 use super::{DataJob, JobFailure, JobResult, Reply, Request, backups_of, end, repository_of, unexpected};
-use crate::hooks::describe_failure;
-use crate::node_runtime::run_hook;
+use crate::tasks::hooks::describe_failure;
+use crate::tasks::node_runtime::run_hook;
 use futures::future::join_all;
 use shoal_agent_runtime::{ContainerId, ContainerState, DataUser};
 use shoal_api::v1;

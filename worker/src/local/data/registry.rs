@@ -2,7 +2,7 @@
 //!
 //! A leader that has lost power does not close its calls, so its jobs are ended by those of its successor.
 
-use shoal_core::dispatcher::Position;
+use shoal_core::plan::dispatcher::Position;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;

@@ -1,12 +1,12 @@
 //! Finds the directories behind a job's volumes, and the containers that use them.
 
 use super::{DataJob, JobFailure, JobResult};
-use crate::{ledger::DataLedger, local::WorkerView};
+use crate::{data::ledger::DataLedger, local::WorkerView};
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::volumes::{DataPlace, VolumeError};
 use shoal_agent_runtime::{ContainerId, ContainerState, DataUser, Runtime};
+use shoal_core::data::volumes::is_path;
 use shoal_core::model::{DataId, HostPath, VolumeDriver};
-use shoal_core::volumes::is_path;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -184,8 +184,8 @@ impl NodeData {
             found => found?,
         };
         let (dir, own) = (self.runtime.config().volumes_dir.clone(), name.to_owned());
-        if tokio::task::spawn_blocking(move || crate::mirrors::is_unmounted(&dir, &own)).await? {
-            return Err(crate::ledger::LedgerError::Closed {
+        if tokio::task::spawn_blocking(move || crate::data::mirrors::is_unmounted(&dir, &own)).await? {
+            return Err(crate::data::ledger::LedgerError::Closed {
                 name: name.to_owned(),
             }
             .into());

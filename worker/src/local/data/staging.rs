@@ -2,10 +2,10 @@
 
 use super::sources::{DataSource, NodeData};
 use super::{JobFailure, JobResult};
-use crate::host_paths::Action;
+use crate::data::host_paths::Action;
 use shoal_agent_runtime::volumes::{DataPlace, Destination, VolumeSpec};
+use shoal_core::data::volumes::is_path;
 use shoal_core::model::{DataId, VolumeDriver};
-use shoal_core::volumes::is_path;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 

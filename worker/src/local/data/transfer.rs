@@ -2,12 +2,12 @@
 
 use super::sources::{DataSource, Description, folder};
 use super::{DataJob, JobFailure, JobResult, Reply, Request, end, repository_of, unexpected};
-use crate::host_paths::PathProbe;
+use crate::data::host_paths::PathProbe;
 use bytes::BytesMut;
 use shoal_agent_runtime::volumes::{DataPlace, Destination};
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, StaleReason};
-use shoal_core::volumes::{is_path, noun};
+use shoal_core::data::volumes::{is_path, noun};
 use shoal_data_protocol::{Command, DataProcess, Event, Job, Outcome};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

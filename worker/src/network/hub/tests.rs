@@ -1,7 +1,7 @@
 //! Tests of `NetworkHub` against a fake overlay that records calls.
 
 use super::*;
-use crate::name::container_of;
+use crate::tasks::name::container_of;
 use crate::testing::linked;
 use crate::testing::network::{NET, TablesBuilder, at, attachment, node, task};
 use crate::testing::overlay::{FakeOverlay, hub};

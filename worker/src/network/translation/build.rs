@@ -4,8 +4,8 @@
 //! Does no I/O. Every address of a task is a backend. A task's entries do not depend on any other task.
 
 use super::hosts::{NamedTask, Phase};
-use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService};
 use shoal_core::model::{self, PortMode, PublishedPort, Slot, StackId};
+use shoal_core::plan::dispatcher::{TableEndpoint, TableNetwork, TableService};
 use shoal_overlay_net::address::Addresses;
 use shoal_overlay_net::desired::{Name, NetworkId, Protocol, Records};
 use std::collections::{BTreeMap, BTreeSet};

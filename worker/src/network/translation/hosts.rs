@@ -3,8 +3,8 @@
 //! Their records have their own DNS scope, which containers search after all their networks. A host name that
 //! equals a service name therefore never shadows it, and never adds an unhealthy task to its addresses.
 
-use shoal_core::dispatcher::TableNames;
 use shoal_core::model::TaskId;
+use shoal_core::plan::dispatcher::TableNames;
 use shoal_overlay_net::desired::NetworkId;
 
 /// A task that has DNS names, whether or not it is healthy.

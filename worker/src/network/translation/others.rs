@@ -4,8 +4,8 @@
 //! rebuilds all of them.
 
 use ipnet::IpNet;
-use shoal_core::dispatcher::{NetworkTables, TablePlacement, TablesDiff};
 use shoal_core::model::{Addresses, NodeId};
+use shoal_core::plan::dispatcher::{NetworkTables, TablePlacement, TablesDiff};
 use shoal_overlay_net::desired::{Mesh, OtherNodes, Tunnel};
 use shoal_overlay_net::wireguard::PublicKey;
 use std::collections::BTreeSet;
@@ -116,8 +116,8 @@ mod tests {
     use super::MESH_PORT;
     use crate::network::NodeNetConfig;
     use crate::testing::network::{NET, TablesBuilder, at, attachment, node, task};
-    use shoal_core::dispatcher::{NetworkTables, TableNode, TablePlacement};
     use shoal_core::model::PublicKey;
+    use shoal_core::plan::dispatcher::{NetworkTables, TableNode, TablePlacement};
     use std::collections::BTreeSet;
     use std::net::IpAddr;
 

@@ -5,8 +5,8 @@ mod names;
 
 use super::*;
 use crate::testing::network::{INGRESS, NET, TablesBuilder, at, attachment, network, node, service, task};
-use shoal_core::dispatcher::TableNode;
 use shoal_core::model::{PortMode, PublishedPort, Slot};
+use shoal_core::plan::dispatcher::TableNode;
 use shoal_overlay_net::desired::{OrdSet, Published};
 use std::net::{IpAddr, SocketAddr};
 

@@ -4,8 +4,8 @@
 //! network-wide ones.
 
 use crate::network::node_side::to_prefix;
-use shoal_core::dispatcher::TableUnderlay;
 use shoal_core::model::{self, NodeId, UnderlayError};
+use shoal_core::plan::dispatcher::TableUnderlay;
 use shoal_overlay_net::desired::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, SubinterfaceKind};
 
 pub(super) fn wire(node: &NodeId, described: &TableUnderlay) -> Result<Option<Subinterface>, UnderlayError> {

@@ -4,13 +4,13 @@ use super::ValueGen;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rand::Rng;
 use shoal_core::{
-    dispatcher::{
-        TableEndpoint, TableNames, TableNetwork, TableNode, TablePlacement, TableService,
-        TableServiceNetwork, TableUnderlay, TablesDiff,
-    },
     model::{
         Addresses, Attachment, MacAddress, Network, NetworkDriver, NetworkId, NetworkSpec, NetworkStatus,
         PublicKey, QuarantinedRange, ResolvedNetworkUse, Slot,
+    },
+    plan::dispatcher::{
+        TableEndpoint, TableNames, TableNetwork, TableNode, TablePlacement, TableService,
+        TableServiceNetwork, TableUnderlay, TablesDiff,
     },
 };
 use std::{collections::BTreeMap, net::IpAddr};
@@ -177,7 +177,7 @@ impl ValueGen {
 
     fn table_endpoint(&mut self) -> TableEndpoint {
         TableEndpoint {
-            moved_ports: self.list(|d| shoal_core::routes::MovedPort {
+            moved_ports: self.list(|d| shoal_core::routing::routes::MovedPort {
                 port: 81,
                 old_port: 80,
                 old_protocol: d.route().protocol,

@@ -2,13 +2,13 @@
 
 use super::ValueGen;
 use shoal_core::{
-    dispatcher::TableCanary,
     model::{
         AcmeAccount, AcmeOrder, AlertFormat, AlertReceiver, AlertSpec, Bytes, CanarySpec, CanaryStatus,
         FloatingAddress, FloatingSpec, HostCertificate, HttpRoute, IssuedCertificate, NetworkProbe,
         PathMatch, RouteOptions, RouteProtocol, RouteTls, RoutingOptions, RoutingSettings, RoutingSpec,
         SecretText,
     },
+    plan::dispatcher::TableCanary,
 };
 
 impl ValueGen {

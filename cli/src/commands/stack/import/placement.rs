@@ -5,7 +5,7 @@ use super::{
     engine::{Container, Engine, keys, text},
 };
 use anyhow::{Result, ensure};
-use shoal_core::{constraint, model::Node};
+use shoal_core::model::{Node, constraint};
 use std::collections::BTreeSet;
 
 /// Returns the labels to add, each with its node's name.

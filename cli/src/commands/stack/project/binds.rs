@@ -6,10 +6,10 @@
 
 use sha2::{Digest as _, Sha256};
 use shoal_core::{
-    constraint, host_paths,
+    data::host_paths,
     model::{
         Availability, ContainerSpec, HostPath, Mount, MountSource, Node, NodeId, Propagation, ServiceSpec,
-        StackSpec,
+        StackSpec, constraint,
     },
 };
 use std::{

@@ -76,7 +76,7 @@ pub(super) fn inner_data<'a>(plans: &'a BTreeMap<String, BindPlan>, dir: &str) -
 /// copy of such a volume.
 pub(super) fn per_node_volumes(stack: &StackSpec, plans: &BTreeMap<String, BindPlan>) -> BTreeSet<String> {
     let globals = stack.services.values().filter(|service| service.mode.is_global());
-    let binds = globals.flat_map(|service| shoal_core::host_paths::binds(&service.task.container));
+    let binds = globals.flat_map(|service| shoal_core::data::host_paths::binds(&service.task.container));
     let roots = binds.filter_map(|(path, _)| match plans.get(path)? {
         BindPlan::Volume { root } => Some(root.clone()),
         _ => None,

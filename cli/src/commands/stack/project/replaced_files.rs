@@ -15,7 +15,7 @@ use crate::{
 use anyhow::Result;
 use shoal_api::v1;
 use shoal_core::{
-    host_paths,
+    data::host_paths,
     model::{ContainerSpec, NodeId, StackSpec, Task},
 };
 use std::{collections::BTreeMap, fs, time::UNIX_EPOCH};

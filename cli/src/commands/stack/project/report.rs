@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{output::one_line, progress::Omissions, units::human_size};
 use shoal_core::{
-    host_paths,
+    data::host_paths,
     model::{MountSource, StackSpec},
 };
 use std::{

@@ -45,7 +45,7 @@ fn project(stack: &StackSpec) -> Project {
     let binds = stack
         .services
         .values()
-        .flat_map(|it| shoal_core::host_paths::binds(&it.task.container));
+        .flat_map(|it| shoal_core::data::host_paths::binds(&it.task.container));
     let source = |path: &str| Source {
         kind: match path {
             _ if path.contains('.') => PathKind::File,

@@ -3,8 +3,8 @@
 use super::Nodes;
 use crate::{
     model::{ApprovedImage, ClusterStatus, JoinTicket, ManagerStatus, NodeId, NodeState, Role, WallTime},
+    plan::trust::accepts_image,
     request::{Request, TrustChange},
-    trust::accepts_image,
 };
 
 impl Nodes {

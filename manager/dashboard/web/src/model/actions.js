@@ -26,7 +26,7 @@ import { canPromote, isJob, isPaused, isUpdating } from "./health.js";
  * @property {boolean} [optional]
  */
 
-/** As in core/src/limits.rs. */
+/** As in core/src/request/limits.rs. */
 const MAX_REPLICAS = 100_000;
 
 /** How often a write is tried when the object changes between reading and writing it. */

@@ -1,4 +1,4 @@
-// Summarizes services from their tasks. The counts follow core/src/explain.rs.
+// Summarizes services from their tasks. The counts follow core/src/report/explain.rs.
 
 import { cluster } from "../api/cluster.js";
 import { hasFailed, isCanary, isLive, isRunning, nodeStatus, status, taskStatus, urgency } from "./status.js";

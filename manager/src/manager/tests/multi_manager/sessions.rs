@@ -148,7 +148,7 @@ async fn session_ends_when_manager_has_no_leader() {
     );
     let (restarted, resumed) = tokio::join!(
         Worker::try_connect(&cluster, 0, 0, 0),
-        Worker::try_connect(&cluster, 0, 0, shoal_core::dispatcher::TABLES_VERSION),
+        Worker::try_connect(&cluster, 0, 0, shoal_core::plan::dispatcher::TABLES_VERSION),
     );
     for session in [restarted, resumed] {
         let refusal = session.err().map(|error| error_details(&error).code());

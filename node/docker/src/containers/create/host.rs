@@ -2,10 +2,10 @@
 
 use super::{host_port, parse_address, parse_port};
 use crate::error::ApiError;
+use shoal_core::model::syntax::{RestartMode, parse_host_address, parse_port_range};
 use shoal_core::model::{
     Addresses, ContainerSpec, INGRESS, NetworkMode, NetworkUse, PublishedPort, RestartPolicy, ServiceSpec,
 };
-use shoal_core::syntax::{RestartMode, parse_host_address, parse_port_range};
 use shoal_docker_json::{Fields, network::read_driver_options};
 use std::collections::BTreeMap;
 

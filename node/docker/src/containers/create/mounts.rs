@@ -4,8 +4,8 @@ use super::super::document::{clean_path, is_empty, items, text, texts};
 use crate::error::ApiError;
 use http::StatusCode;
 use serde_json::{Value, json};
-use shoal_core::{
-    model::{BindRecursive, Mount, MountSource, Propagation},
+use shoal_core::model::{
+    BindRecursive, Mount, MountSource, Propagation,
     syntax::{VolumeFields, tmpfs_mount},
 };
 use shoal_docker_json::{Fields, container::mount};

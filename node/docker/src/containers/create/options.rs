@@ -7,8 +7,8 @@ use super::super::{
 };
 use crate::error::ApiError;
 use serde_json::Value;
-use shoal_core::{
-    model::{Bytes, ContainerSpec, LogSpec},
+use shoal_core::model::{
+    Bytes, ContainerSpec, LogSpec,
     seccomp::Seccomp,
     syntax::{SecurityOpt, parse_security_opt},
 };

@@ -7,7 +7,7 @@ use super::{
 use proptest::{collection::vec, prop_assert, prop_assert_eq, proptest, sample::select, strategy::Strategy};
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::{model::ServiceSpec, validate};
+use shoal_core::{model::ServiceSpec, request::validate};
 
 /// Keys of `Config`, each with values that do not conflict with other keys.
 fn config_choices() -> Value {

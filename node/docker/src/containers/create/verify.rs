@@ -9,7 +9,7 @@ use super::super::{
 };
 use crate::error::ApiError;
 use serde_json::{Value, json};
-use shoal_core::validate;
+use shoal_core::request::validate;
 use std::net::IpAddr;
 
 /// Accepted names for Shoal's only runtime.

@@ -9,7 +9,7 @@ use super::super::{
 };
 use crate::{error::ApiError, filters::Filters};
 use serde_json::Value;
-use shoal_core::{log_pattern, syntax::parse_port_range};
+use shoal_core::{log_pattern, model::syntax::parse_port_range};
 use std::ops::RangeInclusive;
 
 #[rustfmt::skip]

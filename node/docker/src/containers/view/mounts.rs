@@ -6,10 +6,7 @@ use crate::containers::{
     mounts,
 };
 use serde_json::{Value, json};
-use shoal_core::{
-    model::{Mount, MountSource, Propagation},
-    syntax::VolumeFields,
-};
+use shoal_core::model::{Mount, MountSource, Propagation, syntax::VolumeFields};
 use shoal_docker_json::extend;
 
 impl ContainerView {

@@ -10,11 +10,11 @@ use crate::{
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use shoal_api::v1;
+use shoal_core::model::task_labels::name_in_stack;
 use shoal_core::model::{
     Addresses, Attachment, ContainerSpec, DEFAULT_BRIDGE, INGRESS, MacAddress, NetworkDriver, NetworkMode,
     NetworkUse, Service, short_container_id,
 };
-use shoal_core::task_labels::name_in_stack;
 use shoal_docker_json::{extend, network::cidr_addresses};
 use std::net::IpAddr;
 

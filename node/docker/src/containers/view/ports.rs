@@ -78,7 +78,7 @@ fn write_port_map(ports: Bindings) -> Value {
 #[cfg(test)]
 mod tests {
     use super::{super::Phase, *};
-    use shoal_core::syntax::PortFields;
+    use shoal_core::model::syntax::PortFields;
 
     #[test]
     fn shows_exposed_ports_and_every_binding_while_running() {

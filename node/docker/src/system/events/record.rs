@@ -11,7 +11,7 @@ use crate::{
 use http_body_util::BodyExt;
 use serde_json::Value;
 use shoal_api::v1::{EventRecordRequest, NodeEvent};
-use shoal_core::events::exec_command_line;
+use shoal_core::report::events::exec_command_line;
 
 /// Path prefixes of the objects whose events come from the managers.
 const STORED_OBJECTS: [&str; 5] = ["/configs/", "/networks/", "/nodes/", "/secrets/", "/services/"];

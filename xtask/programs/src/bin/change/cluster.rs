@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_core::dispatcher::{
-    NetworkTables, TableEndpoint, TableNetwork, TableService, TableServiceNetwork, TablesDiff, TaskAssignment,
-};
 use shoal_core::model::{
     Addresses, Attachment, DesiredState, IdGen, Labels, Meta, NetworkId, NodeId, RestartHistory, ServiceId,
     Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, WallTime,
+};
+use shoal_core::plan::dispatcher::{
+    NetworkTables, TableEndpoint, TableNetwork, TableService, TableServiceNetwork, TablesDiff, TaskAssignment,
 };
 
 use crate::Outcome;

@@ -23,13 +23,13 @@ use cluster::{SERVICES, change, ended_tasks, node, tables};
 use manager::{Manager, Session};
 use nix::sched::{CloneFlags, unshare};
 use shoal_agent_runtime::{Runtime, RuntimeConfig};
-use shoal_core::dispatcher::TablesDiff;
 use shoal_core::model::Role;
+use shoal_core::plan::dispatcher::TablesDiff;
 use shoal_overlay_net::{NetConfig, purge};
-use shoal_worker::assignment::{AssignmentSet, ChangedTasks};
-use shoal_worker::disk::Disk;
 use shoal_worker::local::NodeFacts;
 use shoal_worker::network::NodeNetConfig;
+use shoal_worker::tasks::assignment::{AssignmentSet, ChangedTasks};
+use shoal_worker::tasks::disk::Disk;
 use shoal_worker::{ImageLimits, Worker, WorkerConfig};
 use tokio::sync::watch;
 

@@ -5,10 +5,10 @@
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-use shoal_core::dispatcher::{
+use shoal_core::model::{Addresses, IdGen, NetworkId, NodeId, PortMode, Protocol, PublishedPort, Slot};
+use shoal_core::plan::dispatcher::{
     TableEndpoint, TableNames, TableNetwork, TableNode, TablePlacement, TableServiceNetwork, TablesDiff,
 };
-use shoal_core::model::{Addresses, IdGen, NetworkId, NodeId, PortMode, Protocol, PublishedPort, Slot};
 
 use crate::Outcome;
 use crate::cluster::{self, addresses, network_id, service_id, task_id};

@@ -1,0 +1,7 @@
+//! Decisions about data: where volumes and folders are, which task may write to them, and when they are backed up.
+
+pub mod backup_schedule;
+pub mod host_paths;
+pub mod mirror;
+pub mod needs;
+pub mod volumes;

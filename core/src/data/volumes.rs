@@ -1,0 +1,283 @@
+//! Finds the node that has a replica's data, since a task elsewhere would start with an empty volume or
+//! directory.
+//!
+//! "Data" here is a named volume, or a bind-mounted directory that its node reports as holding data. A
+//! directory is named by its path. Every node reports the data that it has, and a service records the node of
+//! each replica (`Service::volume_nodes`). Used by the slot orchestrator, the scheduler and `explain`.
+
+pub mod backups;
+pub mod chores;
+pub(crate) mod coverage;
+pub(crate) mod creation;
+pub mod history;
+pub mod holds;
+pub mod identity;
+pub(crate) mod owners;
+pub mod replacement;
+mod sharing;
+pub(crate) mod unclaimed;
+pub mod usage;
+pub mod warnings;
+pub mod writers;
+
+pub(crate) use sharing::sharers;
+
+use crate::{model::{constraint, ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState, PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, templates}, plan::{draft::Draft, orchestrator::tasks::slot_tasks}, data::{host_paths}, store::{StoreView, format}};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// The highest replica number whose node is recorded. The records are part of the service object, so every
+/// write of the service rewrites all of them.
+const MAX_TRACKED_REPLICAS: u32 = 1000;
+
+/// A node that a task must run on because its data is there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DataLocation {
+    pub(crate) node: NodeId,
+    /// The volume's name or the directory's path.
+    pub(crate) volume: String,
+    /// If the replica never had the data itself: the name of the other service in the stack that has it
+    /// there.
+    pub(crate) shared_with: Option<String>,
+    /// Whether the node has reported the data. If false, the node has been assigned a task that will create
+    /// it.
+    pub(crate) exists: bool,
+}
+
+impl DataLocation {
+    fn at(node: &Node, volume: String) -> Self {
+        Self {
+            node: node.id.clone(),
+            volume,
+            shared_with: None,
+            exists: true,
+        }
+    }
+}
+
+/// Returns whether a data name is a directory path. Volume names contain no slash.
+pub fn is_path(name: &str) -> bool {
+    name.starts_with('/')
+}
+
+/// Returns the word for the data in messages.
+pub fn noun(name: &str) -> &'static str {
+    if is_path(name) { "folder" } else { "volume" }
+}
+
+/// Returns whether the spec mounts a local volume or a bind directory that can tie its tasks to a node.
+pub(crate) fn has_data(view: &StoreView, spec: &ContainerSpec) -> bool {
+    raw_names(spec).any(|name| !is_path(name) || name.contains("{{") || host_paths::is_data(view, name))
+}
+
+/// Returns the names of a container's local volumes and bind sources, with templates unexpanded.
+///
+/// A volume whose options mount a file system, such as an NFS share, is left out.
+pub(crate) fn raw_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
+    spec.mounts.iter().filter_map(|mount| match &mount.source {
+        MountSource::Volume {
+            name: Some(name),
+            driver,
+            ..
+        } if is_node_local(driver) => Some(name),
+        MountSource::Bind { path, .. } => Some(path),
+        MountSource::Volume { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
+    })
+}
+
+pub(crate) fn is_node_local(driver: &VolumeDriver) -> bool {
+    matches!(driver.name.as_str(), "" | "local")
+        && (driver.options.is_empty() || VolumeDriver::bound_dir(&driver.options).is_some())
+}
+
+/// Returns the names of the spec's local volumes and bind sources, with templates expanded for this slot and
+/// node.
+pub(crate) fn names(
+    view: &StoreView,
+    (service, slot): (&ServiceId, &Slot),
+    node: Option<&NodeId>,
+    spec: &TaskSpec,
+) -> BTreeSet<String> {
+    raw_names(&spec.container)
+        .filter_map(|name| templates::volume_name(view, (service, slot), node, name))
+        .collect()
+}
+
+/// Returns the names of the volumes that stand in for directories of the compose project.
+fn project_volumes(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
+    spec.mounts.iter().filter_map(|mount| match &mount.source {
+        MountSource::Volume { name, labels, .. } if labels.contains_key(PROJECT_FOLDER_LABEL) => {
+            name.as_ref()
+        }
+        MountSource::Volume { .. }
+        | MountSource::Bind { .. }
+        | MountSource::Tmpfs { .. }
+        | MountSource::Image { .. } => None,
+    })
+}
+
+/// Records the node of the replica's newest task, if that node has any of the task's data.
+pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
+    let Slot::Replica(number) = *slot else {
+        return;
+    };
+    let view = draft.view();
+    let has_names = raw_names(&service.spec.task.container).next().is_some();
+    if !has_names || number > MAX_TRACKED_REPLICAS || view.version() < format::VOLUME_NODES {
+        return;
+    }
+    let tasks = slot_tasks(view, service, slot);
+    let Some(newest) = tasks.iter().rev().find(|task| !task.is_unassigned()) else {
+        return;
+    };
+    let Some(found) = data_on_node(view, newest) else {
+        return;
+    };
+    // The caller's copy of the service may be stale.
+    let stored = view.service(&service.id);
+    if let Some(stored) = stored.filter(|stored| stored.volume_nodes.get(&number) != Some(&found)) {
+        let mut next = Service::clone(stored);
+        next.volume_nodes.insert(number, found);
+        draft.put_service(next);
+    }
+}
+
+/// Returns the task's data that exists on its node.
+fn data_on_node(view: &StoreView, task: &Task) -> Option<VolumeNode> {
+    let revision = view.revision(&task.revision_key())?;
+    let node = view.node(task.node.as_ref()?)?;
+    let mut volumes = names(view, (&task.service, &task.slot), Some(&node.id), &revision.task);
+    volumes.retain(|name| may_have(view, node, name));
+    (!volumes.is_empty()).then(|| VolumeNode {
+        node: node.id.clone(),
+        volumes,
+    })
+}
+
+/// Returns the nodes to which the task's data restricts it, or none if any node will do.
+///
+/// In order of precedence: the replica's own data, a project directory, data shared with other services of
+/// the stack, and data with a matching name that no other replica uses, as after `stack rm`: first
+/// the replica's, then that of its sharers.
+pub(crate) fn locations(view: &StoreView, task: &Task) -> Vec<DataLocation> {
+    let (Some(service), Some(revision)) = (view.service(&task.service), view.revision(&task.revision_key()))
+    else {
+        return Vec::new();
+    };
+    let (slot, spec) = (&task.slot, &revision.task);
+    let location =
+        existing_location(view, service, slot, spec).or_else(|| sharing::location(view, service, slot, spec));
+    let found = location.map_or_else(
+        || unclaimed::locations(view, service, slot, spec),
+        |location| vec![location],
+    );
+    if found.is_empty() {
+        sharing::unclaimed_locations(view, service, slot, spec)
+    } else {
+        found
+    }
+}
+
+/// Returns the location of the replica's own data or of one of its project directories.
+fn existing_location(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+) -> Option<DataLocation> {
+    let mirrored = crate::data::mirror::placement::mounted(view, &spec.container)
+        .find_map(|(name, it)| Some(DataLocation::at(view.node(&it.primary.node)?, name.clone())));
+    mirrored
+        .or_else(|| recorded_location(view, service, slot, spec))
+        .or_else(|| project_dir_location(view, spec))
+}
+
+/// Returns the replica's recorded location, unless the node or the data has been removed.
+fn recorded_location(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+) -> Option<DataLocation> {
+    let Slot::Replica(number) = slot else {
+        return None;
+    };
+    let found = service.volume_nodes.get(number)?;
+    let node = view.node(&found.node)?;
+    let mut names = names(view, (&service.id, slot), Some(&node.id), spec).into_iter();
+    let volume = names.find(|name| found.volumes.contains(name) && may_have(view, node, name))?;
+    let node = successor(view, node, &volume).unwrap_or(node);
+    Some(DataLocation::at(node, volume))
+}
+
+/// Returns the location of a compose project directory that the spec mounts. Such a directory exists on one
+/// node, and all replicas run there. A bind source that merely lies inside a project directory counts only on
+/// a node that meets the placement constraints.
+fn project_dir_location(view: &StoreView, spec: &TaskSpec) -> Option<DataLocation> {
+    let at = |name: &String, exists: &dyn Fn(&Node) -> bool| {
+        let copies = view
+            .nodes()
+            .filter(|node| exists(node) && !holds::is_stale(view, node, name));
+        let node = copies.min_by_key(|node| holds::is_stray(view, node, name))?;
+        Some(DataLocation::at(
+            successor(view, node, name).unwrap_or(node),
+            name.clone(),
+        ))
+    };
+    let volume = project_volumes(&spec.container).find_map(|name| at(name, &|node| has(view, node, name)));
+    volume.or_else(|| {
+        host_paths::binds(&spec.container).find_map(|(path, _)| {
+            at(path, &|node| {
+                host_paths::state(node, path) == Some(HostPath::Project)
+                    || (host_paths::in_project_dir(node, path) && is_allowed(node, spec))
+            })
+        })
+    })
+}
+
+/// Returns the node that replaced the down `node` when its machine or its disk rejoined the cluster: one that has
+/// data `name` with the same identity or, for data without one, the same host name.
+fn successor<'a>(view: &'a StoreView, node: &Node, name: &str) -> Option<&'a Arc<Node>> {
+    if node.status.state != NodeState::Down {
+        return None;
+    }
+    let is_same = |other: &Node| match identity::of(node, name) {
+        Some(id) => identity::of(other, name) == Some(id),
+        None => other.name() == node.name(),
+    };
+    view.nodes()
+        .find(|other| other.status.state != NodeState::Down && is_same(other) && has(view, other, name))
+}
+
+pub(crate) fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
+    let constraints = constraint::parse_all(&spec.placement.constraints);
+    constraints.iter().all(|constraint| constraint.matches(node))
+}
+
+/// Returns whether the node has a current copy of the volume or directory `name`.
+pub fn has(view: &StoreView, node: &Node, name: &str) -> bool {
+    reports(node, name) && !holds::is_stale(view, node, name)
+}
+
+/// Returns whether the node reports the volume or directory `name`, even a stale or missing copy.
+pub fn reports(node: &Node, name: &str) -> bool {
+    if is_path(name) {
+        return host_paths::state(node, name) >= Some(HostPath::Held) || identity::of(node, name).is_some();
+    }
+    let described = node.description.as_ref();
+    described.is_some_and(|described| described.volumes.contains(name))
+}
+
+/// Like `has`, but if the node's volume list is truncated, assumes that it has any name that sorts after the
+/// last.
+fn may_have(view: &StoreView, node: &Node, name: &String) -> bool {
+    let is_cut_off = |reported: &BTreeSet<String>| {
+        reported.len() >= MAX_NODE_VOLUMES && reported.last().is_some_and(|last| last < name)
+    };
+    has(view, node, name)
+        || (!is_path(name)
+            && !holds::is_stale(view, node, name)
+            && node
+                .description
+                .as_ref()
+                .is_some_and(|it| is_cut_off(&it.volumes)))
+}

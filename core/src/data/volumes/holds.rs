@@ -1,0 +1,198 @@
+//! Keeps tasks away from data that is being replaced, has been superseded, or was lost.
+//!
+//! An operation stops the tasks that use its volumes by evicting them. Their replacements stay unscheduled
+//! until it ends.
+
+use super::{DataLocation, identity, is_path, names, reports};
+use crate::{data::{mirror::{self, placement}}, model::{ClusterVolume, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec, VolumeOperation}, plan::{orchestrator::tasks::{is_live, is_stopped}}, store::{StoreView, format}};
+use std::{path::Path, sync::Arc};
+
+/// Returns whether an operation forbids the slot to run on the node.
+pub(crate) fn is_held(view: &StoreView, owner: (&ServiceId, &Slot), node: &NodeId, spec: &TaskSpec) -> bool {
+    holding(view).any(|operation| used_volume(view, operation, owner, (node, spec)).is_some())
+}
+
+/// Returns whether an operation forbids the task to run on its node.
+pub(crate) fn is_task_held(view: &StoreView, task: &Task) -> bool {
+    holding(view).any(|operation| uses(view, operation, task)) || placement::evicts(view, task)
+}
+
+/// Returns whether the task mounts data that a copy on another node has superseded.
+pub(crate) fn mounts_stale_copy(view: &StoreView, task: &Task) -> bool {
+    let node = task.node.as_ref().and_then(|id| view.node(id));
+    node.zip(view.revision(&task.revision_key()))
+        .is_some_and(|(node, revision)| {
+            let mounted = names(view, (&task.service, &task.slot), Some(&node.id), &revision.task);
+            mounted.iter().any(|name| is_stale(view, node, name))
+        })
+}
+
+/// Returns whether every task that uses the operation's volumes has stopped.
+pub fn is_quiet(view: &StoreView, operation: &VolumeOperation) -> bool {
+    let mut tasks = operation
+        .nodes()
+        .into_iter()
+        .flat_map(|node| view.tasks_on_node(node));
+    tasks.all(|task| is_stopped(view, task) || !uses(view, operation, task))
+}
+
+/// Returns the tasks on other nodes that will follow the volumes which the node is receiving.
+pub fn incoming_tasks<'a>(view: &'a StoreView, node: &'a NodeId) -> impl Iterator<Item = &'a Arc<Task>> {
+    let operations = view
+        .volume_operations()
+        .filter(move |it| it.kind.installs() && !it.is_finished() && it.node == *node);
+    operations.flat_map(move |operation| {
+        let sources = operation
+            .nodes()
+            .into_iter()
+            .filter(move |source| *source != node);
+        let tasks = sources.flat_map(|source| view.tasks_on_node(source));
+        tasks.filter(|task| is_live(task) && uses(view, operation, task))
+    })
+}
+
+/// Describes why an unscheduled task, whose data is at `locations`, must wait for the cluster's records.
+pub(crate) fn wait_reason(view: &StoreView, task: &Task, locations: &[DataLocation]) -> Option<String> {
+    if view.cluster_volumes().next().is_none() && holding(view).next().is_none() {
+        return None;
+    }
+    let spec = &view.revision(&task.revision_key())?.task;
+    if let Some(reason) = placement::wait_reason(view, &spec.container, None) {
+        return Some(reason);
+    }
+    let owner = (&task.service, &task.slot);
+    let may_run_on = |node: &NodeId| locations.is_empty() || locations.iter().any(|it| it.node == *node);
+    for operation in holding(view) {
+        let mut nodes = operation.nodes().into_iter().filter(|node| may_run_on(node));
+        if let Some(volume) = nodes.find_map(|node| used_volume(view, operation, owner, (node, spec))) {
+            return Some(format!(
+                "a {} of volume {volume} is in progress",
+                operation.kind.name()
+            ));
+        }
+    }
+    let mounted = names(view, owner, None, spec);
+    mounted
+        .iter()
+        .flat_map(|name| identity::enclosing(name))
+        .find_map(|name| {
+            let volume = view.cluster_volume(name)?;
+            let mut copies = volume
+                .stale
+                .iter()
+                .filter_map(|copy| stale_node(view, volume, copy));
+            if let Some(node) = copies.find(|node| may_run_on(&node.id)) {
+                let host = node.name();
+                return Some(format!(
+                    "an outdated copy of volume {name} on node {host} is being set aside"
+                ));
+            }
+            let is_stray = |at: &DataLocation| {
+                view.node(&at.node)
+                    .is_some_and(|node| is_stray(view, node, &at.volume))
+            };
+            locations
+                .iter()
+                .all(is_stray)
+                .then(|| describe_loss(view, volume))?
+        })
+}
+
+/// Returns whether the node's copy of the volume has been superseded.
+pub(super) fn is_stale(view: &StoreView, node: &Node, name: &str) -> bool {
+    let mut volumes = identity::enclosing(name).filter_map(|name| view.cluster_volume(name));
+    mirror::of(view, name).is_some_and(|it| it.primary.node != node.id)
+        || volumes.any(|volume| {
+            let mut copies = volume.stale.iter();
+            copies.any(|copy| copy.node == node.id || is_same_machine(view, volume, copy, node))
+        })
+}
+
+/// Returns whether the node's data merely has this name: no service has written to it, and it is no recorded replica.
+pub(super) fn is_stray(view: &StoreView, node: &Node, name: &str) -> bool {
+    let model = node.description.as_ref().map_or(0, |it| it.model_version);
+    model.min(view.version()) >= format::DATA_IDENTITIES
+        && identity::record(node, name).is_none_or(|record| record.writers.is_empty())
+        && view
+            .cluster_volume(name)
+            .is_none_or(|volume| volume.replica_on(&node.id).is_none())
+}
+
+/// Returns the ready node that may have the stale copy.
+pub(crate) fn stale_node<'a>(
+    view: &'a StoreView,
+    volume: &ClusterVolume,
+    copy: &StaleCopy,
+) -> Option<&'a Arc<Node>> {
+    let is_ready = |node: &&Arc<Node>| node.status.state == NodeState::Ready;
+    let rejoined = || {
+        view.nodes()
+            .filter(is_ready)
+            .find(|node| is_same_machine(view, volume, copy, node))
+    };
+    view.node(&copy.node).filter(is_ready).or_else(rejoined)
+}
+
+/// Returns whether `node` may be the machine with the stale copy, after it has left the cluster and joined again.
+fn is_same_machine(view: &StoreView, volume: &ClusterVolume, copy: &StaleCopy, node: &Node) -> bool {
+    node.name() == copy.hostname && is_lost(view, &copy.node) && volume.replica_on(&node.id).is_none()
+}
+
+/// Returns whether the node is down or was removed.
+pub fn is_lost(view: &StoreView, node: &NodeId) -> bool {
+    view.node(node)
+        .is_none_or(|node| node.status.state == NodeState::Down)
+}
+
+/// Describes a replica that has a backup and whose node is lost. A task must not start empty in its place.
+pub(crate) fn describe_loss(view: &StoreView, volume: &ClusterVolume) -> Option<String> {
+    let name = &volume.name;
+    let is_gone = |node: &NodeId| {
+        view.node(node)
+            .is_none_or(|node| node.status.state == NodeState::Down && !reports(node, name))
+    };
+    let mut replicas = volume.replicas.values();
+    let host = &replicas
+        .find(|replica| replica.backup.last.is_some() && is_gone(&replica.node))?
+        .hostname;
+    Some(format!(
+        "volume {name} was on node {host}, which is gone: restore it from its backup (shoal volume recover {host}), \
+         or start with an empty one (shoal volume forget {name})"
+    ))
+}
+
+fn holding(view: &StoreView) -> impl Iterator<Item = &Arc<VolumeOperation>> {
+    view.volume_operations()
+        .filter(|operation| operation.holds_tasks())
+}
+
+fn uses(view: &StoreView, operation: &VolumeOperation, task: &Task) -> bool {
+    let (Some(node), Some(revision)) = (&task.node, view.revision(&task.revision_key())) else {
+        return false;
+    };
+    used_volume(
+        view,
+        operation,
+        (&task.service, &task.slot),
+        (node, &revision.task),
+    )
+    .is_some()
+}
+
+/// Returns a volume of the operation that the slot would mount on the node.
+fn used_volume<'a>(
+    view: &StoreView,
+    operation: &'a VolumeOperation,
+    owner: (&ServiceId, &Slot),
+    (node, spec): (&NodeId, &TaskSpec),
+) -> Option<&'a String> {
+    if !operation.nodes().contains(node) {
+        return None;
+    }
+    let mounted = names(view, owner, Some(node), spec);
+    let is_part = |source: &String, volume: &String| {
+        source == volume || (is_path(volume) && Path::new(source).starts_with(volume))
+    };
+    let mut volumes = operation.volumes.iter().map(|volume| &volume.name);
+    volumes.find(|volume| mounted.iter().any(|source| is_part(source, volume)))
+}

@@ -1,0 +1,237 @@
+//! Warns of requests that are valid, but leave data split, empty or without a backup.
+//!
+//! Some facts are not in the store. [`DataReview::queries`] lists them, the leader collects them from the nodes as a
+//! [`Survey`], and [`DataReview::warnings`] decides.
+
+mod mounts;
+mod policies;
+mod split;
+
+pub(crate) use mounts::is_system;
+pub use mounts::is_system_folder;
+pub use policies::{UNKNOWN_VOLUME, of_driver, of_store, of_volume_policy};
+
+use super::{has, is_path, names, successor, usage};
+use crate::{data::{host_paths}, model::{HostPath, Node, NodeId, Service, ServiceId, Slot, Stack, StackId, VolumeDriver}, store::{StoreView}};
+use mounts::DataMount;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of replicas for which a templated volume name is looked up among Docker's volumes.
+const MAX_EXPANDED_SLOTS: u32 = 16;
+
+/// The facts that a review needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SurveyQueries {
+    pub paths: BTreeSet<String>,
+    /// Volumes that are on no node's disk. Docker may have them, or they may have been created with a driver.
+    pub volumes: BTreeSet<String>,
+    /// The references and digests of images whose `VOLUME` paths matter.
+    pub images: BTreeMap<String, Option<String>>,
+}
+
+/// The results of [`SurveyQueries`]. Nodes and images that could not be examined are absent.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    pub nodes: BTreeMap<NodeId, NodeSurvey>,
+    /// The `VOLUME` paths of each image.
+    pub images: BTreeMap<String, BTreeSet<String>>,
+    /// Folders of the compose project, which a dry run has not claimed on any node.
+    pub project_paths: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct NodeSurvey {
+    pub paths: BTreeMap<String, SurveyedPath>,
+    /// The drivers of the volumes that exist.
+    pub drivers: BTreeMap<String, VolumeDriver>,
+    /// The directories of Docker's volumes that contain files.
+    pub docker_volumes: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct SurveyedPath {
+    pub state: HostPath,
+    pub on_network: bool,
+    pub in_memory: bool,
+    /// Whether the path exists and is not a directory.
+    pub is_file: bool,
+}
+
+/// A review of the data of the services that a request has written.
+#[derive(Debug)]
+pub struct DataReview<'a> {
+    before: &'a StoreView,
+    after: &'a StoreView,
+    stack: Option<&'a Stack>,
+    services: Vec<&'a Service>,
+    /// The services that may share data with `services`, including those.
+    peers: Vec<&'a Service>,
+    is_deploy: bool,
+}
+
+impl<'a> DataReview<'a> {
+    pub fn of_stack(before: &'a StoreView, after: &'a StoreView, id: &StackId) -> Option<Self> {
+        let stack = after.stack(id)?;
+        let services = after
+            .services_of_stack(&stack.id)
+            .filter(|it| it.removal.is_none());
+        let services: Vec<&Service> = services.map(AsRef::as_ref).collect();
+        Some(Self {
+            before,
+            after,
+            stack: Some(stack),
+            peers: services.clone(),
+            services,
+            is_deploy: true,
+        })
+    }
+
+    pub fn of_service(before: &'a StoreView, after: &'a StoreView, id: &ServiceId) -> Option<Self> {
+        let service: &Service = after.service(id)?;
+        let whole = service
+            .stack
+            .as_ref()
+            .and_then(|id| Self::of_stack(before, after, id));
+        let (stack, peers) = whole.map_or((None, vec![service]), |it| (it.stack, it.peers));
+        Some(Self {
+            before,
+            after,
+            stack,
+            services: vec![service],
+            peers,
+            is_deploy: false,
+        })
+    }
+
+    pub fn queries(&self) -> SurveyQueries {
+        let survey = Survey::default();
+        let has_policy = self
+            .stack
+            .is_some_and(|it| super::backups::stack_policies(&it.spec).next().is_some());
+        let has_default = self.stack.is_some_and(|it| it.spec.backups.default.is_some());
+        let needs_paths = (has_policy || self.after.node_count() > 1)
+            && !DataMount::all(&self.services, &survey).is_empty();
+        let mounts = DataMount::all(&self.peers, &survey);
+        let paths = mounts
+            .iter()
+            .map(|it| it.location)
+            .filter(|it| needs_paths && is_path(it));
+        let containers = self
+            .services
+            .iter()
+            .map(|it| &it.spec.task.container)
+            .filter(|_| has_default);
+        SurveyQueries {
+            paths: paths.map(str::to_owned).collect(),
+            volumes: self.new_volumes(),
+            images: containers
+                .map(|it| (it.image.clone(), it.image_digest.clone()))
+                .collect(),
+        }
+    }
+
+    pub fn warnings(&self, survey: &Survey) -> Vec<String> {
+        [
+            policies::of_review(self, survey),
+            split::warnings(self, survey),
+            self.docker_volumes(survey),
+        ]
+        .concat()
+    }
+
+    /// Returns the local volumes that no node had before the request.
+    fn new_volumes(&self) -> BTreeSet<String> {
+        let mut volumes = BTreeSet::new();
+        for service in &self.services {
+            for slot in 1..=service
+                .spec
+                .mode
+                .replicas()
+                .unwrap_or(1)
+                .clamp(1, MAX_EXPANDED_SLOTS)
+            {
+                volumes.extend(names(
+                    self.after,
+                    (&service.id, &Slot::Replica(slot)),
+                    None,
+                    &service.spec.task,
+                ));
+            }
+        }
+        volumes
+            .retain(|name| !is_path(name) && !self.before.nodes().any(|node| has(self.before, node, name)));
+        volumes
+    }
+
+    fn docker_volumes(&self, survey: &Survey) -> Vec<String> {
+        let mut volumes = self.new_volumes();
+        // A volume with options gets its files from the same source as Docker's.
+        for mount in DataMount::all(&self.services, survey) {
+            if mount.external.is_some() || mount.location != mount.name {
+                volumes.remove(mount.name);
+            }
+        }
+        let mut warnings = Vec::new();
+        for (node, found) in survey
+            .nodes
+            .iter()
+            .filter_map(|(id, it)| Some((self.after.node(id)?, it)))
+        {
+            for (name, dir) in found
+                .docker_volumes
+                .iter()
+                .filter(|(name, _)| volumes.contains(*name))
+            {
+                let is_plain = dir
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "/_-.".contains(c));
+                let dir = if is_plain {
+                    dir.clone()
+                } else {
+                    format!("'{}'", dir.replace('\'', r"'\''"))
+                };
+                warnings.push(format!(
+                    "volume {name} starts empty, although Docker has a volume of that name on node {}; to take over its \
+                     files, stop Docker's containers and run there: tar -C {dir} -c . | shoal volume import {name} \
+                     (once a task has used the volume, scale its service to 0 first and add --replace)",
+                    node.name()
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+/// Returns the warnings for removing a node. Tasks keep waiting for data that has a backup, and start without the rest.
+pub fn of_node_removal(view: &StoreView, node: &Node) -> Vec<String> {
+    let has_backup = |name: &str| {
+        let replica = view.cluster_volume(name).and_then(|it| it.replica_on(&node.id));
+        replica.is_some_and(|(_, it)| it.backup.last.is_some())
+    };
+    let mut lost: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+    for user in usage::users_on(view, &node.id)
+        .into_iter()
+        .filter(|it| host_paths::is_movable(it.service))
+    {
+        for name in user
+            .volumes
+            .into_iter()
+            .filter(|it| !has_backup(it) && successor(view, node, it).is_none())
+        {
+            lost.entry(name).or_default().insert(&user.service.spec.name);
+        }
+    }
+    let describe = |(name, services): (String, BTreeSet<&str>)| {
+        format!(
+            "{} stays on the disk of {} and has no backup, so the tasks of {} that used it start with an empty one",
+            subject(&name),
+            node.name(),
+            Vec::from_iter(services).join(", ")
+        )
+    };
+    lost.into_iter().map(describe).collect()
+}
+
+fn subject(name: &str) -> String {
+    format!("{} {name}", super::noun(name))
+}

@@ -1,0 +1,181 @@
+//! Warns of backup policies and hooks that cannot take effect.
+
+use super::{
+    DataReview, Survey,
+    mounts::{DataMount, external_driver},
+    subject,
+};
+use crate::{model::{BackupHooks, BackupPolicy, HostPath, MountSource, Service, Slot, StackSpec, VolumeDriver, templates}, store::{StoreView, format}, data::{volumes::{backups::stack_policies, has, is_path}}};
+use std::{collections::BTreeSet, path::Path};
+
+/// The start of the warning about a policy for a volume that does not exist yet.
+pub const UNKNOWN_VOLUME: &str = "no node has a volume named";
+
+/// Returns a warning if the policy's store accepts no backups.
+pub fn of_store(view: &StoreView, policy: &BackupPolicy) -> Option<String> {
+    let name = &view
+        .backup_store(&policy.store)
+        .filter(|store| store.read_only)?
+        .name;
+    Some(format!(
+        "backup store {name} is read-only, so no backup is made to it; name another store"
+    ))
+}
+
+/// Returns a warning if a volume with this driver cannot be backed up.
+pub fn of_driver(name: &str, driver: &VolumeDriver) -> Option<String> {
+    external_driver(driver).map(|reason| not_on_disk(name, &reason))
+}
+
+/// Returns the warnings for giving a volume a policy of its own.
+pub fn of_volume_policy(view: &StoreView, name: &str, policy: &BackupPolicy) -> Vec<String> {
+    let absent = (!view.nodes().any(|node| has(view, node, name))).then(|| {
+        let (services, survey) = (Vec::from_iter(view.services().map(|it| &**it)), Survey::default());
+        let mounts = DataMount::all(&services, &survey);
+        match mounts.iter().filter(|it| it.name == name).find_map(|it| it.external.as_ref()) {
+            Some(reason) => not_on_disk(name, reason),
+            None => format!(
+                "{UNKNOWN_VOLUME} {name} yet on its own disk; the settings apply once one does, but volumes of plugins \
+                 and mounted file systems are never backed up"
+            ),
+        }
+    });
+    of_store(view, policy).into_iter().chain(absent).collect()
+}
+
+pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<String> {
+    let Some(stack) = review.stack.map(|stack| &stack.spec) else {
+        return Vec::new();
+    };
+    let (view, backups) = (review.after, &stack.backups);
+    let all = DataMount::all(&review.peers, survey);
+    let mut warnings = BTreeSet::new();
+    for mount in DataMount::all(&review.services, survey) {
+        let default = backups.default.as_ref().filter(|_| !mount.mount.read_only);
+        if let Some(policy) = backups.volumes.get(mount.name).or(default) {
+            warnings.extend(of_mount(view, &mount, survey, policy));
+        }
+    }
+    for service in review.services.iter().filter(|_| backups.default.is_some()) {
+        warnings.extend(anonymous_targets(service, survey).into_iter().map(|target| {
+            format!(
+                "{target} of service {} is not backed up: it is an anonymous volume, which is deleted with its task; \
+                 mount a named volume there",
+                service.spec.name
+            )
+        }));
+    }
+    if review.is_deploy {
+        warnings.extend(stack_policies(stack).filter_map(|policy| of_store(view, policy)));
+        warnings.extend(unused_settings(stack, &all));
+    }
+    warnings.into_iter().collect()
+}
+
+fn of_mount(
+    view: &StoreView,
+    mount: &DataMount<'_>,
+    survey: &Survey,
+    policy: &BackupPolicy,
+) -> Option<String> {
+    let (name, subject) = (mount.name, subject(mount.name));
+    if let Some(reason) = &mount.external {
+        return Some(not_on_disk(name, reason));
+    }
+    if let Some(own) = view
+        .cluster_volume(name)
+        .and_then(|volume| volume.policy.as_ref())
+    {
+        return (own != policy).then(|| {
+            format!(
+                "{subject} has a backup policy of its own, which overrides the stack's; `shoal volume update \
+                 --backup-rm {name}` removes it"
+            )
+        });
+    }
+    let any_node = view.nodes().next().map(|node| &node.id);
+    if templates::volume_name(view, (&mount.service.id, &Slot::Replica(1)), any_node, name).is_none() {
+        return Some(format!(
+            "{subject} is not backed up: its name changes with every task; use {{{{.Task.Slot}}}} instead"
+        ));
+    }
+    let paths = survey.nodes.values().filter_map(|node| node.paths.get(name));
+    let existing = Vec::from_iter(paths.filter(|it| it.state == HostPath::Present));
+    if existing.iter().any(|it| it.in_memory) {
+        return Some(not_on_disk(name, "it is on a tmpfs"));
+    }
+    // Only its identity makes a folder data that Shoal has not created.
+    let lacks_identity = view.version() < format::DATA_IDENTITIES && !survey.project_paths.contains(name);
+    (lacks_identity && !existing.is_empty()).then(|| {
+        format!("{subject} is not backed up until the cluster's upgrade is finalised; run `shoal cluster finalize`")
+    })
+}
+
+fn not_on_disk(name: &str, reason: &str) -> String {
+    format!(
+        "{} is not backed up: {reason}, and backups cover only the nodes' own disks",
+        subject(name)
+    )
+}
+
+/// Returns the paths in the service's containers that get an anonymous volume.
+fn anonymous_targets<'a>(service: &'a Service, survey: &'a Survey) -> Vec<&'a String> {
+    let container = &service.spec.task.container;
+    let mounted = container.mounts.iter().filter(|it| {
+        matches!(it.source, MountSource::Volume { name: None, .. }) && it.source.tmpfs_options().is_none()
+    });
+    let is_free = |path: &&String| {
+        container
+            .mounts
+            .iter()
+            .all(|it| Path::new(&it.target) != Path::new(path))
+    };
+    let of_image = survey
+        .images
+        .get(&container.image)
+        .into_iter()
+        .flatten()
+        .filter(is_free);
+    mounted.map(|it| &it.target).chain(of_image).collect()
+}
+
+fn unused_settings(stack: &StackSpec, mounts: &[DataMount<'_>]) -> Vec<String> {
+    let backups = &stack.backups;
+    let is_covered = |it: &&DataMount<'_>| it.external.is_none() && !(is_path(it.name) && it.mount.read_only);
+    let covered: BTreeSet<&String> = mounts
+        .iter()
+        .filter(is_covered)
+        .map(|it| &it.service.spec.name)
+        .collect();
+    let default = (backups.default.is_some() && covered.is_empty()).then(|| {
+        format!(
+            "the backup policy of stack {} has no effect: no service keeps data in a named volume or a folder on a \
+             node's disk",
+            stack.name
+        )
+    });
+    let volumes = backups
+        .volumes
+        .keys()
+        .filter(|name| mounts.iter().all(|it| it.name != name.as_str()));
+    let volumes = volumes.map(|name| {
+        format!(
+            "volume {name} is not backed up by this stack: none of its services mounts it; `shoal volume update` gives \
+             it a policy of its own"
+        )
+    });
+    let hooks = (backups.hooks.iter())
+        .filter(|(_, hooks)| **hooks != BackupHooks::default())
+        .map(|(name, _)| format!("{}_{name}", stack.name))
+        .filter(|service| {
+            !mounts
+                .iter()
+                .any(|it| it.service.spec.name == *service && it.external.is_none())
+        })
+        .map(|service| {
+            format!(
+                "the backup hooks of service {service} never run: it mounts nothing that can be backed up"
+            )
+        });
+    default.into_iter().chain(volumes).chain(hooks).collect()
+}

@@ -1,0 +1,245 @@
+//! Warns of data that tasks would share on one machine, but of which each node gets a separate copy.
+//!
+//! The rules mirror `volumes::sharing`: services that mount the same data run replica 1 with replica 1, and a project
+//! folder keeps all their replicas together.
+
+use super::{DataReview, Survey, mounts::DataMount, subject};
+use crate::{model::{constraint, Availability, HostPath, MountSource, Node, Service, Slot}, data::{host_paths, volumes::{creation, has, identity, is_path, names, project_volumes}}, store::{StoreView}};
+use std::{collections::BTreeSet, path::Path};
+
+pub(super) fn warnings(review: &DataReview<'_>, survey: &Survey) -> Vec<String> {
+    if review.after.node_count() < 2 {
+        return Vec::new();
+    }
+    let mut mounts = DataMount::all(&review.peers, survey);
+    mounts.retain(|it| it.external.is_none() && max_tasks(it.service) > 0 && !is_separate_on_purpose(it));
+    let layout = Layout {
+        review,
+        survey,
+        mounts,
+    };
+    let (mut warnings, mut reported) = (Vec::new(), Vec::<&str>::new());
+    for location in BTreeSet::from_iter(layout.mounts.iter().map(|it| it.location)) {
+        let users = Vec::from_iter(
+            layout
+                .mounts
+                .iter()
+                .filter(|it| Path::new(it.location).starts_with(location)),
+        );
+        if users
+            .iter()
+            .any(|user| review.services.iter().any(|it| it.id == user.service.id))
+            && !reported
+                .iter()
+                .any(|parent| Path::new(location).starts_with(parent))
+            && layout.may_split(&users)
+        {
+            reported.push(location);
+            warnings.push(describe(location, &users));
+        }
+    }
+    warnings.extend(
+        review
+            .services
+            .iter()
+            .filter_map(|it| scattered(review.after, it)),
+    );
+    warnings
+}
+
+/// Describes a service that mounts the data of other services, which is on different nodes.
+fn scattered(view: &StoreView, service: &Service) -> Option<String> {
+    let slot = Slot::Replica(1);
+    let own = service.volume_nodes.get(&1).and_then(|it| view.node(&it.node));
+    let names = names(view, (&service.id, &slot), None, &service.spec.task);
+    let mut places = names.iter().filter_map(|name| {
+        let own = own.filter(|node| has(view, node, name)).map(AsRef::as_ref);
+        Some((
+            name,
+            own.or_else(|| creation::shared_node(view, (service, &slot), name))?,
+        ))
+    });
+    let (first, here) = places.next().filter(|_| !service.spec.mode.is_global())?;
+    let (second, there) = places.find(|(_, node)| node.id != here.id)?;
+    let (here, there) = (here.name(), there.name());
+    Some(format!(
+        "{} mounts {first} on node {here} and {second} on node {there}, so its tasks wait until both are on one node; use \
+         `shoal volume --node {there} move {second} --to {here}`",
+        service.spec.name
+    ))
+}
+
+/// The mounts of local data in a stack.
+struct Layout<'a> {
+    review: &'a DataReview<'a>,
+    survey: &'a Survey,
+    mounts: Vec<DataMount<'a>>,
+}
+
+impl<'a> Layout<'a> {
+    fn may_split(&self, users: &[&DataMount<'a>]) -> bool {
+        let Some(writer) = users.iter().find(|it| !it.mount.read_only) else {
+            return false;
+        };
+        let is_together = if users.iter().any(|it| it.service.spec.mode.is_global()) {
+            // An agent that binds a host folder on every node expects that node's files.
+            users
+                .iter()
+                .all(|it| is_path(it.name) && it.service.spec.mode.is_global())
+        } else {
+            let group = self.group(writer.service);
+            users.iter().all(|it| self.has_project_folder(it.service))
+                || (users
+                    .iter()
+                    .all(|user| group.iter().any(|it| it.id == user.service.id))
+                    && (group.iter().any(|it| self.has_project_folder(it))
+                        || users
+                            .iter()
+                            .all(|it| max_tasks(it.service) == 1 || self.anchor(it.service).is_some())))
+        };
+        let nodes = || {
+            BTreeSet::from_iter(
+                users
+                    .iter()
+                    .flat_map(|it| self.nodes(it.service))
+                    .map(|node| &node.id),
+            )
+        };
+        !is_together && nodes().len() > 1
+    }
+
+    /// Returns the services whose first replicas run on the same node as this one's.
+    fn group(&self, first: &'a Service) -> Vec<&'a Service> {
+        let (mut group, mut seen, mut next) = (vec![first], BTreeSet::from([&first.id]), 0);
+        let mut followed = BTreeSet::new();
+        while let Some(&service) = group.get(next) {
+            let own = self
+                .mounts
+                .iter()
+                .filter(|it| it.service.id == service.id)
+                .map(|it| it.name);
+            let names: BTreeSet<_> = own
+                .filter(|name| followed.insert(*name) && self.pins(name))
+                .collect();
+            let sharers = self
+                .mounts
+                .iter()
+                .filter(|it| names.contains(it.name))
+                .map(|it| it.service);
+            let peers = self.review.peers.iter().copied();
+            let followers = peers.filter(|it| self.anchor(it).is_some_and(|anchor| anchor.id == service.id));
+            let linked = sharers.chain(followers).chain(self.anchor(service));
+            group.extend(linked.filter(|&it| !it.spec.mode.is_global() && seen.insert(&it.id)));
+            next += 1;
+        }
+        group
+    }
+
+    /// Returns a service with one task, on whose node all tasks of this one must run.
+    fn anchor(&self, service: &Service) -> Option<&'a Service> {
+        let affinity = &service.spec.automation.affinity;
+        let near = affinity
+            .near
+            .iter()
+            .filter(|_| affinity.by.is_none())
+            .map(String::as_str);
+        let names = near.chain(service.spec.task.container.shares_with());
+        let others = names.filter_map(|name| self.review.after.service_by_name(name));
+        others.map(|it| &**it).find(|it| max_tasks(it) == 1)
+    }
+
+    /// Returns whether the data keeps its users together. A folder that existed before its tasks does so only once
+    /// a single node has adopted it.
+    fn pins(&self, name: &str) -> bool {
+        let adopters = self
+            .review
+            .before
+            .nodes()
+            .filter(|node| identity::of(node, name).is_some());
+        !is_path(name)
+            || adopters.count() == 1
+            || self
+                .review
+                .after
+                .nodes()
+                .all(|node| self.state(node, name) != Some(HostPath::Present))
+    }
+
+    fn has_project_folder(&self, service: &Service) -> bool {
+        let container = &service.spec.task.container;
+        project_volumes(container).next().is_some()
+            || host_paths::binds(container).any(|(path, _)| {
+                self.survey
+                    .project_paths
+                    .iter()
+                    .any(|dir| Path::new(path).starts_with(dir))
+                    || self
+                        .review
+                        .after
+                        .nodes()
+                        .any(|node| host_paths::in_project_dir(node, path))
+            })
+    }
+
+    /// Returns the nodes that may run the service's tasks.
+    fn nodes(&self, service: &Service) -> Vec<&'a Node> {
+        let constraints = constraint::parse_all(&service.spec.task.placement.constraints);
+        let mut nodes: Vec<&Node> = self.review.after.nodes().map(AsRef::as_ref).collect();
+        nodes.retain(|node| {
+            node.spec.availability != Availability::Drain && constraints.iter().all(|it| it.matches(node))
+        });
+        for (path, create) in host_paths::binds(&service.spec.task.container) {
+            let exists = |node: &Node| self.state(node, path) > Some(HostPath::Missing);
+            let is_required =
+                |node: &Node| self.state(node, path) == Some(HostPath::Present) || (!create && exists(node));
+            if host_paths::is_movable(service) && nodes.iter().any(|node| is_required(node)) {
+                nodes.retain(|node| exists(node));
+            }
+        }
+        nodes
+    }
+
+    fn state(&self, node: &Node, path: &str) -> Option<HostPath> {
+        let surveyed = self.survey.nodes.get(&node.id).and_then(|it| it.paths.get(path));
+        surveyed
+            .map(|it| it.state)
+            .or_else(|| host_paths::state(node, path))
+    }
+}
+
+fn max_tasks(service: &Service) -> u32 {
+    let scaled = service.spec.automation.autoscale.map(|it| it.max);
+    scaled.or(service.spec.mode.replicas()).unwrap_or(u32::MAX)
+}
+
+/// Returns whether a template gives each task or node its own files.
+fn is_separate_on_purpose(mount: &DataMount<'_>) -> bool {
+    let subpath = match &mount.mount.source {
+        MountSource::Volume { subpath, .. } => subpath.as_deref(),
+        _ => None,
+    };
+    let mut texts = subpath.into_iter().chain([mount.location]);
+    texts.any(|text| text.contains("{{") && (text.contains(".Task") || text.contains(".Node")))
+}
+
+fn describe(location: &str, users: &[&DataMount<'_>]) -> String {
+    let services = BTreeSet::from_iter(users.iter().map(|it| it.service.spec.name.as_str()));
+    let name = users
+        .iter()
+        .find(|it| it.location == location)
+        .map_or(location, |it| it.name);
+    let alternative = match (
+        services.len(),
+        users.iter().any(|it| it.service.spec.mode.is_global()),
+    ) {
+        (1, false) => ". For separate copies of new data, put {{.Task.Slot}} in its name",
+        (1, true) => ". For separate copies of new data, put {{.Node.Hostname}} in its name",
+        _ => "",
+    };
+    format!(
+        "{} is not shared between nodes, so the tasks of {} may see different files; keep them on one node with a \
+         constraint such as node.hostname==NAME, or use a network file system{alternative}",
+        subject(name),
+        Vec::from_iter(services).join(", ")
+    )
+}

@@ -1,0 +1,82 @@
+//! Places a task that is blocked only by the running task it replaces, as in a start-first update.
+//!
+//! The predecessor does not count against the limit of replicas per node. Host ports and reservations cannot
+//! be shared, so a predecessor that holds them is stopped first.
+
+use super::{
+    Requirements, Scheduler, assign,
+    filter::{self, Filter},
+    table::NodeInfo,
+};
+use crate::{plan::{draft::Draft, orchestrator::tasks::{is_live, is_stopping, stop}}, model::{DesiredState, Task, TaskId, TaskState}, store::{StoreView}, data::{volumes}};
+use std::sync::Arc;
+
+impl Scheduler {
+    /// Tries to place an unschedulable task on its predecessor's node. Returns whether it was placed.
+    pub(super) fn run_in_place(
+        &mut self,
+        draft: &mut Draft<'_>,
+        id: &TaskId,
+        requirements: &Requirements,
+    ) -> bool {
+        let view = draft.view();
+        let Some(task) = view.task(id).filter(|task| task.is_unassigned()).cloned() else {
+            return false;
+        };
+        let Some(old) = predecessor(view, &task).cloned() else {
+            return false;
+        };
+        let Some(entry) = old.node.as_ref().and_then(|node| self.table.get(node)) else {
+            return false;
+        };
+        let node = entry.node.id.clone();
+        let locations = volumes::locations(view, &task);
+        let may_go_there = match &task.node {
+            Some(required) => *required == node,
+            None => locations.is_empty() || locations.iter().any(|location| location.node == node),
+        };
+        let without_old = NodeInfo::of(view, &entry.node, Some(&old.id), draft.now);
+        if !may_go_there || filter::check(&without_old, requirements).is_err() {
+            return false;
+        }
+        // Ports and reservations are checked before `MaxReplicas`, so this error means that they fit. The
+        // predecessor does not count against the replica limit, so both tasks can run on the node.
+        if filter::check(entry, requirements) == Err(Filter::MaxReplicas) {
+            self.forget(&task);
+            let generic = self.place(&node, requirements);
+            assign(draft, &task, node, generic);
+            return true;
+        }
+        if !predecessor_stopping(view, &task) {
+            let reason = "its replacement needs its host ports or reservations";
+            stop(draft, &old, DesiredState::Shutdown, reason);
+            self.stale.insert(node);
+        }
+        false
+    }
+}
+
+/// Returns the task of the same slot that keeps running until this one replaces it.
+pub(super) fn predecessor<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Arc<Task>> {
+    view.tasks_of_slot(&task.service, &task.slot)
+        .find(|old| old.id != task.id && is_live(old) && old.status.state == TaskState::Running)
+}
+
+/// Returns whether the task must get no node yet, because it would start beside an older task of its slot, or because
+/// that task is about to be adopted.
+///
+/// A replacement is allowed to run while its predecessor's node is down. That node can return before the replacement is placed.
+pub(super) fn awaits_predecessor(view: &StoreView, task: &Task) -> bool {
+    let mut slot = view.tasks_of_slot(&task.service, &task.slot);
+    slot.any(|old| is_stopping(view, old) && (task.desired == DesiredState::Running || old.is_disconnected()))
+}
+
+/// Returns whether a task that is stopping may soon free resources for `task`. Tasks in the same slot count.
+/// If `task` has no node and its predecessor is still running, all tasks of the service count.
+pub(super) fn predecessor_stopping(view: &StoreView, task: &Task) -> bool {
+    let is_stopping = |other: &Arc<Task>| is_stopping(view, other);
+    view.tasks_of_slot(&task.service, &task.slot).any(is_stopping)
+        || (task.node.is_none()
+            && predecessor(view, task).is_some()
+            && view.tasks_of_service(&task.service).any(is_stopping))
+}

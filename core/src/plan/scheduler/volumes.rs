@@ -1,0 +1,276 @@
+//! Places tasks on the node that has their data, and keeps them pending while that node cannot accept them.
+//!
+//! `crate::data::volumes` determines which nodes have a task's data.
+
+use super::{
+    Requirements, Scheduler, assign, filter,
+    filter::Filter,
+    mark_pending,
+    table::{NodeInfo, NodeTable},
+};
+use crate::{model::{constraint, Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode}, plan::{draft::Draft, orchestrator::sharing}, store::{StoreView}, data::{volumes::{self, DataLocation, creation, holds, unclaimed}}};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// Time for a node to report a new volume. Until then the volume is assumed to be on the last task's node.
+const VOLUME_REPORT_DELAY: Duration = Duration::from_secs(10);
+
+/// Pending tasks with volumes. A change to any task of their stack can change which nodes they may use, so
+/// they are retried after every change.
+#[derive(Debug, Default)]
+pub(super) struct VolumeWaiters {
+    tasks: BTreeMap<RevisionKey, BTreeSet<TaskId>>,
+    /// Whether a service changed, which may change the volumes that it shares.
+    pub(super) retry: bool,
+}
+
+impl VolumeWaiters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    pub(super) fn add(&mut self, task: &Task) {
+        let tasks = self.tasks.entry(task.revision_key()).or_default();
+        tasks.insert(task.id.clone());
+    }
+
+    pub(super) fn forget(&mut self, task: &Task) {
+        super::remove(&mut self.tasks, &task.revision_key(), &task.id);
+    }
+
+    pub(super) fn take(&mut self) -> BTreeMap<RevisionKey, BTreeSet<TaskId>> {
+        self.retry = false;
+        std::mem::take(&mut self.tasks)
+    }
+}
+
+/// The placement that a task's volumes dictate.
+enum VolumePlacement {
+    Node(NodeId),
+    Wait(String),
+    /// Any node will do.
+    Any,
+}
+
+impl Scheduler {
+    /// Places a task on its volumes' node, or keeps it waiting for that node. Returns false if any node will
+    /// do.
+    pub(super) fn run_by_volumes(
+        &mut self,
+        draft: &mut Draft<'_>,
+        task: &Task,
+        requirements: &Requirements,
+    ) -> bool {
+        let placement = match requirements.has_data {
+            true => choose(&self.table, draft.view(), task, (requirements, draft.now)),
+            false => holds::wait_reason(draft.view(), task, &[])
+                .map_or(VolumePlacement::Any, VolumePlacement::Wait),
+        };
+        match placement {
+            VolumePlacement::Node(node) => {
+                let generic = self.place(&node, requirements);
+                assign(draft, task, node, generic);
+                true
+            }
+            VolumePlacement::Wait(detail) => {
+                mark_pending(draft, &task.id, WaitCode::VolumeNode, detail);
+                self.by_volume.add(task);
+                true
+            }
+            VolumePlacement::Any => false,
+        }
+    }
+}
+
+/// Describes why the task's volumes keep it from being scheduled, if they do.
+pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Timestamp) -> Option<String> {
+    if let Some(node) = &task.node {
+        return preassigned_obstacle(table, view, (task, node), now);
+    }
+    let revision = view.revision(&task.revision_key())?;
+    if !volumes::has_data(view, &revision.task.container) {
+        return holds::wait_reason(view, task, &[]);
+    }
+    match choose(table, view, task, (&Requirements::of(view, revision), now)) {
+        VolumePlacement::Wait(detail) => Some(detail),
+        VolumePlacement::Node(_) | VolumePlacement::Any => None,
+    }
+}
+
+/// Describes why the task's data keeps it from the node that it must run on.
+pub(super) fn preassigned_obstacle(
+    table: &NodeTable,
+    view: &StoreView,
+    (task, node): (&Task, &NodeId),
+    now: Timestamp,
+) -> Option<String> {
+    let node = view.node(node)?;
+    let Some(anchor) = view
+        .service(&task.service)
+        .and_then(|it| sharing::data_anchor(view, it))
+    else {
+        return creation::obstacle(view, task, node);
+    };
+    let locations = volumes::locations(view, task);
+    let elsewhere = locations
+        .first()
+        .filter(|_| locations.iter().all(|it| it.node != node.id));
+    let Some(DataLocation {
+        node: there, volume, ..
+    }) = elsewhere
+    else {
+        return holds::wait_reason(view, task, &locations).or_else(|| creation::obstacle(view, task, node));
+    };
+    let requirements = Requirements::of(view, view.revision(&task.revision_key())?);
+    if let VolumePlacement::Wait(detail) = choose(table, view, task, (&requirements, now)) {
+        return Some(detail);
+    }
+    let (kind, here, there) = (volumes::noun(volume), node.name(), view.node(there)?.name());
+    Some(format!(
+        "{kind} {volume} is on node {there}, but {}, whose namespaces the task shares, runs on node {here}: let that run on \
+         {there}, or move the {kind} (shoal volume --node {there} move {volume} --to {here})",
+        anchor.spec.name
+    ))
+}
+
+fn choose(
+    table: &NodeTable,
+    view: &StoreView,
+    task: &Task,
+    (requirements, now): (&Requirements, Timestamp),
+) -> VolumePlacement {
+    let locations = volumes::locations(view, task);
+    if let Some(reason) =
+        holds::wait_reason(view, task, &locations).or_else(|| unclaimed::ambiguity(view, task, &locations))
+    {
+        return VolumePlacement::Wait(reason);
+    }
+    let mut locations: Vec<(&DataLocation, &NodeInfo)> = locations
+        .iter()
+        .filter_map(|location| Some((location, table.get(&location.node)?)))
+        // If no data exists yet, avoid a node on which the revision keeps failing.
+        .filter(|(location, entry)| location.exists || entry.repeated_failures(&requirements.key) == 0)
+        .collect();
+    locations.sort_by_key(|(_, entry)| entry.load());
+    let mut rejected = None;
+    for (location, entry) in locations {
+        match filter::check(entry, requirements) {
+            // Use the node that has the data, even if it lacks another of the task's bind sources.
+            Ok(()) | Err(Filter::HostPath) => {
+                return creation::obstacle(view, task, &entry.node).map_or_else(
+                    || VolumePlacement::Node(location.node.clone()),
+                    VolumePlacement::Wait,
+                );
+            }
+            Err(filter) => rejected = rejected.or(Some((location, entry, filter))),
+        }
+    }
+    match rejected {
+        Some((location, entry, filter)) => {
+            VolumePlacement::Wait(describe_wait(view, location, &entry.node, filter, requirements))
+        }
+        None => preferred(table, view, task, (requirements, now))
+            .map_or(VolumePlacement::Any, VolumePlacement::Node),
+    }
+}
+
+/// Chooses a node for a task whose volumes no node has reported yet. Prefers the node on which the slot's
+/// previous task just ran, then one that meets the constraints of all services that share the volumes.
+fn preferred(
+    table: &NodeTable,
+    view: &StoreView,
+    task: &Task,
+    (requirements, now): (&Requirements, Timestamp),
+) -> Option<NodeId> {
+    let takes = |entry: &NodeInfo| {
+        entry.repeated_failures(&requirements.key) == 0 && filter::check(entry, requirements).is_ok()
+    };
+    let mut before = view.tasks_of_slot(&task.service, &task.slot);
+    let last = before.find(|old| {
+        let has_run = old.status.container.is_some() || old.status.started.is_some();
+        has_run && old.sequence + 1 == task.sequence && now.since(old.status.at) < VOLUME_REPORT_DELAY
+    });
+    if let Some(node) = last.and_then(|old| old.node.as_ref())
+        && table.get(node).is_some_and(takes)
+    {
+        return Some(node.clone());
+    }
+    let revision = view.revision(&task.revision_key())?;
+    let sharers = volumes::sharers(view, view.service(&task.service)?, &task.slot, &revision.task);
+    let constraints: Vec<_> = sharers
+        .iter()
+        .flat_map(|sharer| constraint::parse_all(&sharer.service.spec.task.placement.constraints))
+        .collect();
+    if constraints.is_empty() {
+        return None;
+    }
+    let suits = |entry: &&NodeInfo| takes(entry) && constraints.iter().all(|it| it.matches(&entry.node));
+    let entries = table.by_load().iter().filter_map(|(_, id)| table.get(id));
+    let best = entries
+        .filter(suits)
+        .min_by_key(|entry| entry.tasks_of(&task.service))?;
+    Some(best.node.id.clone())
+}
+
+/// Describes where the data is, why that node cannot accept the task, and the user's options.
+fn describe_wait(
+    view: &StoreView,
+    location: &DataLocation,
+    node: &Node,
+    filter: Filter,
+    requirements: &Requirements,
+) -> String {
+    let host = node.name();
+    let volume = &location.volume;
+    let (kind, remove) = match volumes::is_path(volume) {
+        true => (
+            "folder",
+            format!("rename the folder there and forget it (shoal volume --node {host} forget {volume})"),
+        ),
+        false => (
+            "volume",
+            format!("remove the volume there (shoal volume --node {host} rm {volume})"),
+        ),
+    };
+    let subject = match &location.shared_with {
+        Some(other) => format!("{kind} {volume} is shared with {other} on node {host}"),
+        None => format!("{kind} {volume} is on node {host}"),
+    };
+    let replica = view
+        .cluster_volume(volume)
+        .and_then(|record| record.replica_on(&node.id));
+    let has_backup = replica.is_some_and(|(_, replica)| replica.backup.last.is_some());
+    let reason = match (filter, node.status.state, node.spec.availability) {
+        (Filter::Ready, NodeState::Down | NodeState::Unknown, _) if has_backup => {
+            return format!(
+                "{subject}, which is not reachable: bring the node back, or restore its volumes from their backups \
+                 (shoal volume recover {host})"
+            );
+        }
+        (Filter::Ready, NodeState::Down | NodeState::Unknown, _) => {
+            return format!(
+                "{subject}, which is not reachable: bring the node back, or remove it for good (shoal node rm {host}) to \
+                 start with an empty {kind} elsewhere"
+            );
+        }
+        (Filter::Ready, NodeState::Ready, Availability::Drain) => "which is drained".to_owned(),
+        (Filter::Ready, NodeState::Ready, Availability::Active) => {
+            format!("which is unhealthy ({})", node.health())
+        }
+        (Filter::Ready, NodeState::Ready, _) => "which is paused".to_owned(),
+        (other, _, _) => format!(
+            "which is not eligible: {}",
+            filter::describe_filter(other, requirements)
+        ),
+    };
+    let first = match filter {
+        Filter::Ready => "activate the node",
+        _ => "change that",
+    };
+    format!(
+        "{subject}, {reason}; {first}, move the {kind} (shoal volume move {volume}), or {remove} to start with an \
+         empty one elsewhere"
+    )
+}

@@ -1,0 +1,285 @@
+//! The updater: rolls a service's slots to its current revision after an update or a rollback, as Swarm does.
+//!
+//! All state is in the store, so a new leader continues where the old one stopped. The planner calls it for
+//! services with an update in progress. Restarting failed tasks remains the orchestrator's job.
+
+mod image_probe;
+mod progress;
+mod stage;
+
+pub(crate) use progress::UpdateProgress;
+
+use crate::{plan::{canary, dependencies, draft::Draft, orchestrator::{
+        sharing,
+        slot::{current_task, has_failed, is_desired, is_updating},
+        tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
+    }, rollback}, model::{Availability, DesiredState, FailureAction, Service, Slot, TaskId, TaskState, Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus}, request::{second_writers}, store::{StoreView}};
+
+/// How often an update checks the sidecars that it waits for. Their changes do not wake it.
+const SIDECAR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// Advances a service's update, replacing at most `budget` slots. Returns when to run again even if nothing
+/// changes.
+///
+/// The first case that applies wins, for updates and rollbacks alike:
+/// - Too many new tasks failed while monitored: pause until the user updates again, or roll back.
+/// - Canaries wait for their promotion: replace only their slots.
+/// - An automatic rollback has not prepared a task yet: replace only slots that run nothing, and pause if they fail.
+/// - The slots in progress, in their delay or with a starting sidecar use up the parallelism: wait.
+/// - A slot is still old. With stop-first, stop its task and create the new one, which is held until the old
+///   one has stopped. With start-first, create the new one; the slot orchestrator stops the old one once it
+///   runs.
+/// - No old slot is left: monitor the last one, then finish.
+pub(crate) fn reconcile(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    progress: &UpdateProgress,
+    budget: usize,
+) -> Option<Timestamp> {
+    let update = service.update.as_ref().filter(|_| is_updating(service))?;
+    let config = config(service, update);
+    if let Some(reason) = failure(draft.view(), service, progress, config) {
+        fail(draft, service, config, &reason);
+        return None;
+    }
+    if service.unpromoted_canary().is_some() {
+        for slot in progress.old().filter(|slot| slot.is_canary()) {
+            replace(draft, service, slot, UpdateOrder::StopFirst);
+        }
+        return canary::observe(draft, service);
+    }
+    let (in_progress, skipped) = progress.in_progress_and_skipped(draft.view(), service);
+    let is_stalled = progress.old().next().is_none() && in_progress == 0;
+    let mut annotated = update.clone();
+    annotated.set_blocked(blocked(draft.view(), progress).filter(|_| is_stalled).as_deref());
+    if annotated != *update {
+        draft.put_service(Service {
+            update: Some(annotated),
+            ..service.clone()
+        });
+        return None;
+    }
+    if progress.old().next().is_none() {
+        let waits = in_progress > 0
+            || progress.blocking_nodes().len() > 0
+            || (skipped > 0 && !progress.has_replaced_any());
+        return if waits {
+            None
+        } else {
+            monitor_last(draft, service, update, config)
+        };
+    }
+    if service.awaits_dependencies {
+        // The new revision is waiting for its dependencies. Keep the running tasks, and replace only slots
+        // that have none. If no old slot is left, the update finishes without waiting for dependencies.
+        for slot in progress.old_and_idle().take(budget) {
+            replace(draft, service, slot, UpdateOrder::StopFirst);
+        }
+        return None;
+    }
+    let sidecars = sharing::starting_sidecars(draft.view(), service, draft.now);
+    let poll_at = (sidecars > 0).then(|| draft.now.after(SIDECAR_POLL_INTERVAL));
+    let retry_at = poll_at.or(progress.delay_ends_after(draft.now).next());
+    let delayed = progress.delay_ends_after(draft.now).count();
+    let free = parallelism(config).saturating_sub(in_progress + delayed.max(sidecars));
+    let slots: Vec<&Slot> = match progress.image_probe().allowed() {
+        Some(allowed) => allowed.take(free.min(budget)).collect(),
+        None => progress.old().take(free.min(budget)).collect(),
+    };
+    for slot in slots {
+        replace(draft, service, slot, order(service, config));
+    }
+    retry_at.filter(|_| free == 0)
+}
+
+/// Returns how many slots may be replaced at a time.
+pub(crate) fn parallelism(config: &UpdateConfig) -> usize {
+    match config.parallelism {
+        0 => usize::MAX,
+        some => usize::try_from(some).unwrap_or(usize::MAX),
+    }
+}
+
+/// Returns the effective update order. A static address forces stop-first, since only one task can hold it.
+pub(crate) fn order(service: &Service, config: &UpdateConfig) -> UpdateOrder {
+    match service.endpoint.reserved.is_empty() {
+        true => config.order,
+        false => UpdateOrder::StopFirst,
+    }
+}
+
+/// Describes the paused or unreachable nodes whose old tasks keep the update from finishing.
+fn blocked(view: &StoreView, progress: &UpdateProgress) -> Option<String> {
+    let mut nodes = progress.blocking_nodes();
+    let node = view.node(nodes.next()?)?;
+    let name = node
+        .description
+        .as_ref()
+        .map_or(node.id.as_str(), |described| &described.hostname);
+    let reason = match node.spec.availability {
+        Availability::Pause => format!("node {name} is paused and keeps its old task; activate or drain it"),
+        Availability::Active | Availability::Drain => {
+            format!("node {name} does not respond and keeps its old task")
+        }
+    };
+    Some(match nodes.len() {
+        0 => reason,
+        others => format!("{reason} (and {others} more)"),
+    })
+}
+
+/// Returns the options that apply: `spec.rollback` during a rollback, otherwise `spec.update`.
+pub(crate) fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a UpdateConfig {
+    match update.state {
+        UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack => {
+            &service.spec.rollback
+        }
+        UpdateState::Updating | UpdateState::Paused | UpdateState::Completed => &service.spec.update,
+    }
+}
+
+fn replace(draft: &mut Draft<'_>, service: &Service, slot: &Slot, order: UpdateOrder) {
+    let has_successor = is_desired(draft.view(), service, slot);
+    let tasks = slot_tasks(draft.view(), service, slot);
+    let live = current_task(service, &tasks);
+    // Only a running task is worth keeping until its replacement has started.
+    let serving = live.filter(|live| has_successor && live.status.state == TaskState::Running);
+    // If the old task's node is unschedulable (paused, for example), the new task needs another node. Keep
+    // the old task running until the new one has a node, even with stop-first.
+    let awaits_node = order == UpdateOrder::StopFirst
+        && service.endpoint.reserved.is_empty()
+        && serving.is_some_and(|live| has_unschedulable_node(draft.view(), live));
+    let stays = awaits_node || (order == UpdateOrder::StartFirst && serving.is_some());
+    if let Some(live) = live.filter(|_| !stays) {
+        stop(draft, live, DesiredState::Shutdown, "replaced by the update");
+    }
+    if has_successor {
+        create(draft, service, slot, InheritedState::default());
+    }
+}
+
+/// Returns the reason to apply the failure action, if there is one.
+fn failure(
+    view: &StoreView,
+    service: &Service,
+    progress: &UpdateProgress,
+    config: &UpdateConfig,
+) -> Option<String> {
+    // A migration may fail as often as its restart policy allows.
+    let is_final = |id: &&TaskId| {
+        let slot = view.task(id).map(|task| &task.slot);
+        !dependencies::is_awaited(view, service) || slot.is_some_and(|slot| has_failed(view, service, slot))
+    };
+    let failed = progress.too_many_failures(config).filter(is_final);
+    let Some(id) = failed.or(progress.image_probe().failure()) else {
+        let (_, canary) = service.unpromoted_canary()?;
+        return canary
+            .failure
+            .clone()
+            .filter(|_| config.failure_action != FailureAction::Continue);
+    };
+    let status = &view.task(id)?.status;
+    let error = status.error.as_deref().unwrap_or(status.state.name());
+    Some(format!(
+        "due to failure or early termination of task {id}: {error}"
+    ))
+}
+
+/// Applies the update's failure action.
+fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, reason: &str) {
+    if is_rolling_back(service) {
+        let message = format!("rollback paused {reason}");
+        return finish(draft, service, UpdateState::RollbackPaused, message);
+    }
+    let message = match config.failure_action {
+        FailureAction::Pause | FailureAction::Continue => format!("update paused {reason}"),
+        // The old migration would complete, and so release the services that wait for the new one.
+        FailureAction::Rollback if dependencies::is_awaited(draft.view(), service) => {
+            format!("update paused {reason}")
+        }
+        FailureAction::Rollback
+            if let Err(conflict) = second_writers::check_rollback(draft.view(), service) =>
+        {
+            format!(
+                "update paused {reason}; it is not rolled back: {}",
+                conflict.message
+            )
+        }
+        FailureAction::Rollback => match roll_back(draft, service, format!("update rolled back {reason}")) {
+            Ok(next) => return draft.put_service(next),
+            Err(error) => format!("update paused, since {error}, {reason}"),
+        },
+    };
+    finish(draft, service, UpdateState::Paused, message);
+}
+
+/// Returns the service restored to its previous revision, or why that is impossible.
+fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Result<Service, String> {
+    let number = service
+        .previous_revision
+        .ok_or("there is no revision to roll back to")?;
+    let status = UpdateStatus {
+        state: UpdateState::RollingBack,
+        message,
+        revision: number,
+        since: draft.now,
+        started_at: draft.wall,
+        finished_at: None,
+        monitor_until: None,
+        canary: None,
+        moved_routes: Vec::new(),
+    };
+    let mut next = rollback::restore(&mut draft.allocation(), service, status)
+        .map_err(|rejection| rejection.to_string())?;
+    // Clear the rollback target, so that another rollback cannot return to the revision that just failed.
+    next.previous_revision = None;
+    next.previous_spec = None;
+    Ok(next)
+}
+
+fn is_rolling_back(service: &Service) -> bool {
+    let state = service.update.as_ref().map(|update| update.state);
+    state == Some(UpdateState::RollingBack)
+}
+
+fn monitor_last(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    update: &UpdateStatus,
+    config: &UpdateConfig,
+) -> Option<Timestamp> {
+    let until = update
+        .monitor_until
+        .unwrap_or_else(|| draft.now.after(config.monitor));
+    if until <= draft.now {
+        let (state, message) = if is_rolling_back(service) {
+            let message = format!("rollback completed: {}", update.message);
+            (UpdateState::RolledBack, message)
+        } else {
+            (UpdateState::Completed, "update completed".to_owned())
+        };
+        finish(draft, service, state, message);
+        return None;
+    }
+    let mut next = service.clone();
+    next.update = Some(UpdateStatus {
+        monitor_until: Some(until),
+        ..update.clone()
+    });
+    draft.put_service(next);
+    Some(until)
+}
+
+fn finish(draft: &mut Draft<'_>, service: &Service, state: UpdateState, message: String) {
+    let mut next = service.clone();
+    let wall = draft.wall;
+    if let Some(update) = &mut next.update {
+        update.state = state;
+        update.message = message;
+        update.monitor_until = None;
+        let done = matches!(state, UpdateState::Completed | UpdateState::RolledBack);
+        update.finished_at = done.then_some(wall);
+        update.canary.take_if(|_| done);
+    }
+    draft.put_service(next);
+}

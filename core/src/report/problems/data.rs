@@ -1,0 +1,100 @@
+//! Missing or split data, second writers, and backups that fail or are late.
+
+use super::{Problem, Subject};
+use crate::{model::{calendar::format_utc, BackupStatus, Node, NodeState}, request::{second_writers}, store::{StoreView}, data::{volumes::{self, backups, identity}}};
+
+pub(super) fn all(view: &StoreView) -> Vec<Problem> {
+    let cluster = view.cluster().filter(|it| it.spec.backup.is_some());
+    let cluster = cluster.and_then(|it| backup_fault(&it.status.backup));
+    let mut problems = Vec::from_iter(
+        cluster.map(|(kind, cause)| Subject::Cluster.has(kind, cause, "see `shoal cluster info`")),
+    );
+    let policies = backups::policies(view);
+    for volume in view.cluster_volumes() {
+        let name = &volume.name;
+        for replica in volume.replicas.values() {
+            // Without a policy, the user who requested the backup has seen its error.
+            let has_policy = policies
+                .get(&replica.node)
+                .is_some_and(|it| it.contains_key(name));
+            if let Some((kind, cause)) =
+                backup_fault(&replica.backup).filter(|_| has_policy || replica.backup.late)
+            {
+                let cause = format!("on node {}, {cause}", replica.hostname);
+                let step = format!("see `shoal volume ls --cluster`, and try `shoal volume backup {name}`");
+                problems.push(Subject::Volume(name.clone()).has(kind, cause, step));
+            }
+        }
+    }
+    for node in view.nodes().filter(|it| it.status.state == NodeState::Ready) {
+        let records = node.description.iter().flat_map(|it| &it.data);
+        problems.extend(records.filter(|(name, record)| record.missing && crate::data::mirror::of(view, name).is_none()).map(|(name, _)| {
+            let step = "mount its disk, restore it with `shoal volume restore`, or give it up with `shoal volume forget`";
+            Subject::Volume(name.clone()).has("data-missing", format!("node {} cannot find it", node.name()), step)
+        }));
+        problems.extend(second_copies(view, node));
+    }
+    let stacks = view.stacks().filter(|stack| !stack.history.is_empty());
+    problems.extend(
+        stacks
+            .filter_map(|stack| second_writers::leftover(view, stack))
+            .map(|(service, conflict)| {
+                Subject::Service(service.to_owned()).has(
+                    "second-writer",
+                    conflict.message,
+                    conflict.hint.unwrap_or_default(),
+                )
+            }),
+    );
+    problems
+}
+
+/// Returns the node's volumes to which a replica wrote before it got another volume of that name on another node.
+fn second_copies(view: &StoreView, node: &Node) -> Vec<Problem> {
+    let records = node.description.iter().flat_map(|it| &it.data);
+    let current =
+        records.filter(|(name, it)| it.filled && !volumes::is_path(name) && volumes::has(view, node, name));
+    let problems = current.filter_map(|(name, record)| {
+        record.writers.iter().find_map(|(writer, number)| {
+            let homes = &view.service_by_name(writer)?.volume_nodes;
+            let home = view.node(&homes.get(number)?.node)?;
+            let is_left = *identity::of(home, name)? != record.id && homes.values().all(|it| it.node != node.id);
+            let (here, there) = (node.name(), home.name());
+            is_left.then(|| Subject::Volume(name.clone()).has(
+                "data-split",
+                format!("{writer}.{number} wrote to it on node {here}, but now uses another copy on node {there}"),
+                format!("compare the copies, and remove one with `shoal volume --node NODE rm {name}`"),
+            ))
+        })
+    });
+    problems.collect()
+}
+
+fn backup_fault(status: &BackupStatus) -> Option<(&'static str, String)> {
+    let errors = [
+        ("the check of the backups", status.check_error.as_str()),
+        ("the backup", &status.error),
+        (
+            "the backup",
+            if status.stalled {
+                "the store does not respond"
+            } else {
+                ""
+            },
+        ),
+        ("the removal of expired backups", &status.retention_error),
+    ];
+    if let Some((step, error)) = errors.into_iter().find(|(_, error)| !error.is_empty()) {
+        return Some(("backup-failed", format!("{step} failed: {error}")));
+    }
+    let last = status
+        .last
+        .as_ref()
+        .map(|it| format!("the last backup is from {}", format_utc(it.time)));
+    status.late.then(|| {
+        (
+            "backup-late",
+            last.unwrap_or_else(|| "there is no backup yet".to_owned()),
+        )
+    })
+}

@@ -1,0 +1,193 @@
+//! The problems of a service: missing replicas, crash loops, stopped updates, and failed or hung jobs.
+
+use super::{Problem, Subject};
+use crate::{report::{explain}, plan::{job_runs::REPLACED_BY, orchestrator::{
+        job::is_between_runs,
+        slot::{SlotState, is_desired, state_of},
+        tasks::{is_live, is_unplaceable},
+    }, restart}, model::{Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode}, request::{second_writers}, store::{StoreView}};
+use std::{sync::Arc, time::Duration};
+
+/// A task that has not reached its next state in this time has stalled. It allows for a large image.
+const STALL_TIME: Duration = Duration::from_secs(5 * 60);
+
+/// A running replica is still in a crash loop if it has failed this often within the window.
+const CRASHES: usize = 3;
+const CRASH_WINDOW: Duration = Duration::from_secs(5 * 60);
+
+/// A service that succeeds and is restarted after such a delay is a periodic job in Swarm's style.
+const PERIODIC_DELAY: Duration = Duration::from_secs(30);
+
+/// A run is hung once it has made a scheduled time be skipped, and has lasted this long and twice as long as any recent one.
+const MIN_HUNG_TIME: Duration = Duration::from_secs(60);
+
+/// Returns a service's problems, the most severe first. A standalone container's only problem is a crash loop.
+pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Problem> {
+    if service.removal.is_some() {
+        return Vec::new();
+    }
+    let subject = Subject::Service(service.spec.name.clone());
+    let found = [
+        of_replicas(view, service, &subject, now),
+        of_runs(service, &subject, now),
+        of_update(view, service, &subject),
+        crate::plan::upgrade::unenforced_limit(view, &service.spec)
+            .map(|cause| subject.has("limit-ignored", cause, "upgrade or remove those nodes")),
+    ];
+    found
+        .into_iter()
+        .flatten()
+        .filter(|it| service.spec.own.is_none() || it.kind == "crash-loop")
+        .collect()
+}
+
+fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
+    if is_between_runs(service) {
+        return None;
+    }
+    let slots = explain::by_slot(view, service);
+    let has_node = |tasks: &Vec<Arc<Task>>| {
+        tasks
+            .iter()
+            .any(|it| is_live(it) || is_desired(view, service, &it.slot))
+    };
+    if service.spec.mode == Mode::Global && !service.awaits_dependencies && !slots.values().any(has_node) {
+        let cause = "no active node matches its constraints and platforms";
+        return Some(subject.has(
+            "replicas-missing",
+            cause,
+            "see `shoal node ls`, or change the constraints",
+        ));
+    }
+    let (kind, tasks) = slots
+        .values()
+        .find_map(|tasks| Some((slot_fault(view, service, tasks, now)?, tasks)))?;
+    let error = || tasks.iter().rev().find_map(|it| it.status.error.clone());
+    let reason = match kind {
+        "crash-loop" => error().unwrap_or_else(|| "its process keeps exiting".to_owned()),
+        _ => explain::describe_slot(view, tasks, now).unwrap_or_default(),
+    };
+    let (name, (running, desired)) = (&service.spec.name, explain::counts(view, service));
+    let step = format!("see `shoal service why {name}` and `shoal service logs {name}`");
+    let node = tasks.iter().rev().find_map(|it| view.node(it.node.as_ref()?));
+    let broken = node.filter(|it| it.status.state != NodeState::Ready || it.conditions().next().is_some());
+    Some(Problem {
+        origin: broken.map(|it| Subject::Node(it.name().to_owned())),
+        ..subject.has(kind, format!("{running} of {desired} running; {reason}"), step)
+    })
+}
+
+/// Returns the kind of a slot's problem. `tasks` are the slot's, oldest first.
+fn slot_fault(
+    view: &StoreView,
+    service: &Service,
+    tasks: &[Arc<Task>],
+    now: Timestamp,
+) -> Option<&'static str> {
+    let Some(task) = tasks.iter().rfind(|task| is_live(task)) else {
+        let last = tasks.last()?;
+        let has_failed = last.status.state != TaskState::Complete
+            && state_of(view, tasks.iter()) == SlotState::Ended
+            && is_desired(view, service, &last.slot);
+        return has_failed.then_some(if service.spec.mode.is_job() {
+            "job-failed"
+        } else {
+            "replicas-missing"
+        });
+    };
+    let is_crash = |old: &&Arc<Task>| {
+        old.revision == task.revision
+            && matches!(old.status.state, TaskState::Failed | TaskState::Rejected)
+            && !restart::was_lost(old)
+            && now.since(old.status.at) < CRASH_WINDOW
+    };
+    let is_running = task.status.state == TaskState::Running;
+    let is_blocked = is_unplaceable(task)
+        || task
+            .wait
+            .as_ref()
+            .is_some_and(|it| it.code == WaitCode::VolumeNode);
+    let spec = &service.spec.task;
+    let has_succeeded = tasks
+        .iter()
+        .rfind(|it| !is_live(it))
+        .is_some_and(|it| it.status.state == TaskState::Complete);
+    let is_periodic = has_succeeded && spec.restart.delay >= Some(PERIODIC_DELAY);
+    if is_blocked && !is_held(view, task) {
+        Some("replicas-missing")
+    } else if (task.restarts.streak > 0 && !is_running && !is_periodic)
+        || tasks.iter().filter(is_crash).count() >= CRASHES
+    {
+        Some("crash-loop")
+    } else {
+        let since = task.status.at.max(task.not_before.unwrap_or_default());
+        let start_period = spec.container.health.as_ref().and_then(|it| it.start_period);
+        let limit = STALL_TIME.max(start_period.unwrap_or_default());
+        (!is_running && !task.is_dormant() && now.since(since) > limit).then_some("replicas-missing")
+    }
+}
+
+/// Returns whether the task waits for a backup, restore or move of its data.
+fn is_held(view: &StoreView, task: &Task) -> bool {
+    let mut operations = view.volume_operations().filter(|it| it.holds_tasks());
+    operations.any(|it| {
+        crate::data::volumes::locations(view, task)
+            .iter()
+            .any(|data| it.involves(&data.volume, &data.node))
+    })
+}
+
+fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
+    let (name, job) = (&service.spec.name, &service.automation.job);
+    if !service.is_scheduled() || job.suspended {
+        return None;
+    }
+    let completed = job.runs.iter().filter(|it| it.state == RunState::Completed);
+    let longest = completed
+        .filter_map(|it| Some(it.finished_at?.since(it.started_at)))
+        .max();
+    if let Some(run) = job.active_run()
+        && job
+            .last_skipped
+            .as_ref()
+            .is_some_and(|it| it.due > run.started_at)
+        && now.since(run.since) > MIN_HUNG_TIME.max(longest.unwrap_or_default().saturating_mul(2))
+    {
+        let cause = format!("run {} has not ended, so later runs are skipped", run.number);
+        return Some(subject.has(
+            "job-hung",
+            cause,
+            format!("run `shoal job stop {name}`, and give the job a timeout"),
+        ));
+    }
+    let last = job.runs.iter().rfind(|it| it.state != RunState::Running)?;
+    if last.message.starts_with(REPLACED_BY) && job.active_run().is_some_and(|it| it.due.is_some()) {
+        let cause = format!("run {} had not ended when the next one replaced it", last.number);
+        return Some(subject.has("job-hung", cause, format!("see `shoal service logs {name}`")));
+    }
+    let step = format!("see `shoal service logs {name}`, and repeat it with `shoal job run {name}`");
+    (last.state == RunState::Failed).then(|| {
+        subject.has(
+            "job-failed",
+            format!("run {}: {}", last.number, last.message),
+            step,
+        )
+    })
+}
+
+fn of_update(view: &StoreView, service: &Service, subject: &Subject) -> Option<Problem> {
+    let (name, update) = (&service.spec.name, service.update.as_ref()?);
+    matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused).then(|| {
+        let remedy = second_writers::check_rollback(view, service)
+            .err()
+            .and_then(|conflict| conflict.hint);
+        let remedy = remedy.unwrap_or_else(|| {
+            format!("run `shoal service rollback {name}` or `shoal service resume {name}`")
+        });
+        subject.has(
+            "update-paused",
+            &update.message,
+            format!("deploy a correction, or {remedy}"),
+        )
+    })
+}

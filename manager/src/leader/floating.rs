@@ -1,0 +1,285 @@
+//! Keeps each floating address on a node that can serve it, while this manager leads.
+//!
+//! Nodes learn their addresses with their membership. The leader asks the holder every second whether it is still fit.
+
+use crate::{driver::DriverHandle, routing::NodeRouter, leader::{hooks, LeaderTask}};
+use futures::{
+    StreamExt as _,
+    stream::{self, FuturesUnordered},
+};
+use shoal_api::v1;
+use shoal_core::{routing::{floating}, model::{FloatingAddress, Node, NodeId}, request::{AddressChange, HookRun, Request, RoutingChange}, store::{StoreView}};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+/// The interval at which the store is read, which bounds the delay after a node is marked down.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Covers a node's probe for another machine with the address.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A holder is replaced after this many bad checks in a row. Fewer may mean that its proxy is restarting.
+const MAX_BAD_CHECKS: u32 = 3;
+const CONCURRENT_CHECKS: usize = 8;
+
+/// A provider cannot reject an old holder's late call, so the hook repeats.
+const HOOK_INTERVAL: Duration = Duration::from_secs(60);
+const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// After this many failures in a row, the next node tries. The provider keeps the address where it is meanwhile.
+const MAX_HOOK_FAILURES: u32 = 2;
+
+#[derive(Clone, Debug)]
+pub(crate) struct AddressKeeper {
+    pub(crate) handle: DriverHandle,
+    pub(crate) nodes: NodeRouter,
+}
+
+/// An address in one generation.
+pub(crate) struct Assignment {
+    pub(crate) address: IpAddr,
+    pub(crate) state: FloatingAddress,
+}
+
+impl LeaderTask for AddressKeeper {
+    const NAME: &'static str = "addresses";
+
+    async fn lead(&self, _term: u64) {
+        let (mut jobs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        loop {
+            let view = self.handle.view();
+            for (address, state) in floating::all(&view).filter(|(address, _)| busy.insert(*address)) {
+                jobs.push(self.keep(Assignment {
+                    address,
+                    state: state.clone(),
+                }));
+            }
+            self.handle.metrics().record_task(
+                Self::NAME,
+                floating::all(&view).all(|(_, it)| it.error.is_empty()),
+            );
+            tokio::select! {
+                Some(address) = jobs.next() => drop(busy.remove(&address)),
+                () = sleep(CHECK_INTERVAL) => {}
+            }
+        }
+    }
+}
+
+impl AddressKeeper {
+    /// Returns the best candidate that can take the address, or why there is none.
+    pub(crate) async fn find_holder(&self, it: &Assignment) -> Result<NodeId, String> {
+        let view = self.handle.view();
+        let mut candidates = floating::candidates(&view, &it.state.spec);
+        if let Some(holder) = it
+            .state
+            .holder
+            .as_ref()
+            .filter(|_| !it.state.spec.hook.is_empty())
+        {
+            // Take turns, so that each node's hook is tried.
+            candidates.sort_by_key(|node| (node.id <= *holder, node.id.clone()));
+        }
+        let checks = Vec::from_iter(candidates.into_iter().map(|node| async {
+            (
+                node.id.clone(),
+                node.name().to_owned(),
+                self.check(it, &node.id, false, false).await,
+            )
+        }));
+        let (mut checks, mut first) = (stream::iter(checks).buffered(CONCURRENT_CHECKS), None);
+        while let Some((id, name, response)) = checks.next().await {
+            match response.map_or_else(|| "it does not respond".to_owned(), |it| it.obstacle) {
+                obstacle if obstacle.is_empty() => return Ok(id),
+                obstacle => {
+                    first.get_or_insert(format!("no node can take the address; on {name}, {obstacle}"))
+                }
+            };
+        }
+        Err(first.unwrap_or_else(|| {
+            "no active node matches the constraints of the address and of --route-nodes".to_owned()
+        }))
+    }
+
+    pub(crate) async fn check(
+        &self,
+        it: &Assignment,
+        node: &NodeId,
+        holds: bool,
+        probe: bool,
+    ) -> Option<v1::CheckAddressResponse> {
+        let request = v1::CheckAddressRequest {
+            address: Some(node_address(it.address, &it.state, holds)),
+            needs_proxy: floating::needs_proxy(&self.handle.view()),
+            probe,
+        };
+        Some(
+            timeout(CHECK_TIMEOUT, self.nodes.client(node).check_address(request))
+                .await
+                .ok()?
+                .ok()?
+                .into_inner(),
+        )
+    }
+
+    /// Looks after an address until its generation ends, or its holder's eligibility changes.
+    async fn keep(&self, it: Assignment) -> IpAddr {
+        let eligible_holder = || {
+            let view = self.handle.view();
+            let now = floating::get(&view, it.address)
+                .filter(|now| (now.generation, &now.spec) == (it.state.generation, &it.state.spec))?;
+            Some(now.holder.clone().filter(|id| {
+                view.node(id)
+                    .is_some_and(|node| floating::may_keep(&view, &now.spec, node))
+            }))
+        };
+        let holder = eligible_holder().flatten();
+        let change = async {
+            while eligible_holder().as_ref() == Some(&holder) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        // The error of the hook's last run. `None` until there has been one.
+        let hook = watch::Sender::new(it.state.spec.hook.is_empty().then(String::new));
+        tokio::select! {
+            () = change => {}
+            () = self.watch_holder(&it, holder.as_ref(), &hook) => {}
+            () = self.repeat_hook(&it, &hook), if holder.is_some() && !it.state.spec.hook.is_empty() => {}
+        }
+        it.address
+    }
+
+    async fn watch_holder(
+        &self,
+        it: &Assignment,
+        holder: Option<&NodeId>,
+        hook: &watch::Sender<Option<String>>,
+    ) {
+        let (generation, mut bad_checks) = (it.state.generation, 0);
+        loop {
+            // A holder that does not respond is left to the heartbeats.
+            let obstacle = match holder {
+                Some(node) => self.check(it, node, true, false).await.map(|it| it.obstacle),
+                None => None,
+            };
+            let is_fit = obstacle.as_ref().map(String::is_empty);
+            bad_checks = if is_fit == Some(false) { bad_checks + 1 } else { 0 };
+            let mut error = hook.borrow().clone().filter(|_| is_fit == Some(true));
+            if holder.is_none() || bad_checks >= MAX_BAD_CHECKS {
+                match self.find_holder(it).await {
+                    Ok(node) => {
+                        tracing::info!(address = %it.address, %node, obstacle, "moving a floating address");
+                        self.report(it, obstacle).await;
+                        self.propose(it.address, AddressChange::Assign { generation, node })
+                            .await;
+                    }
+                    Err(reason) => error = Some(reason),
+                }
+            }
+            self.report(it, error).await;
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn repeat_hook(&self, it: &Assignment, result: &watch::Sender<Option<String>>) {
+        let mut failures = 0;
+        loop {
+            let node = it
+                .state
+                .holder
+                .as_ref()
+                .and_then(|id| self.handle.view().node(id).cloned());
+            let env = [
+                ("SHOAL_ADDRESS", it.address.to_string()),
+                (
+                    "SHOAL_NODE",
+                    node.map(|it| it.name().to_owned()).unwrap_or_default(),
+                ),
+                ("SHOAL_GENERATION", it.state.generation.to_string()),
+            ];
+            let run = HookRun {
+                job: it.state.spec.hook.clone(),
+                name: floating::hook_name(it.address),
+                env: env.map(|(key, value)| (key.to_owned(), value)).into(),
+                node: it.state.holder.clone(),
+            };
+            let error = hooks::run(&self.handle, run).await.err();
+            let pause = error.as_ref().map_or(HOOK_INTERVAL, |_| HOOK_RETRY_DELAY);
+            failures = if error.is_some() { failures + 1 } else { 0 };
+            result.send_replace(Some(error.unwrap_or_default()));
+            if failures >= MAX_HOOK_FAILURES
+                && let Ok(node) = self.find_holder(it).await
+                && it.state.holder.as_ref() != Some(&node)
+            {
+                self.propose(
+                    it.address,
+                    AddressChange::Assign {
+                        generation: it.state.generation,
+                        node,
+                    },
+                )
+                .await;
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Stores the state of the address, if it is known and has changed.
+    async fn report(&self, it: &Assignment, error: Option<String>) {
+        let is_new = |error: &String| {
+            floating::get(&self.handle.view(), it.address)
+                .is_some_and(|now| now.confirmed != error.is_empty() || now.error != *error)
+        };
+        if let Some(error) = error.map(|it| format!("{it:.500}")).filter(is_new) {
+            self.propose(
+                it.address,
+                AddressChange::Report {
+                    generation: it.state.generation,
+                    error,
+                },
+            )
+            .await;
+        }
+    }
+
+    async fn propose(&self, address: IpAddr, change: AddressChange) {
+        // The next check repeats a write that fails.
+        drop(
+            self.handle
+                .propose(
+                    Request::ChangeRouting(RoutingChange::Address { address, change }),
+                    None,
+                )
+                .await,
+        );
+    }
+}
+
+/// Returns a node's part in each address. With a hook, all matching nodes accept the address, and the provider selects one.
+pub(crate) fn of_node(view: &StoreView, node: &Node) -> Vec<v1::NodeAddress> {
+    let holds = |it: &FloatingAddress| {
+        it.holder.as_ref() == Some(&node.id)
+            || (!it.spec.hook.is_empty() && floating::matches(view, &it.spec, node))
+    };
+    floating::all(view)
+        .map(|(address, it)| node_address(address, it, holds(it)))
+        .collect()
+}
+
+fn node_address(address: IpAddr, state: &FloatingAddress, holds: bool) -> v1::NodeAddress {
+    let interface = if state.spec.hook.is_empty() {
+        &state.spec.interface
+    } else {
+        "lo"
+    };
+    v1::NodeAddress {
+        address: address.to_string(),
+        interface: interface.to_owned(),
+        generation: state.generation,
+        holds,
+    }
+}

@@ -1,0 +1,64 @@
+//! Adds the leader's own observations to the list of problems, and serves it.
+
+use crate::{access::CallScope, driver::{DriverHandle, wall_now}, leader::{acme::route_certificates}};
+use shoal_api::v1::{self, problems_server::Problems};
+use shoal_core::report::problems::{self, Observations, Problem};
+use tonic::{Request, Response, Status};
+
+/// Maximum number of problems in a response. It keeps the response below the limit for messages.
+const MAX_LISTED: usize = 1000;
+
+/// Returns the cluster's problems. Only the leader's list is complete.
+pub async fn list(handle: &DriverHandle) -> Vec<Problem> {
+    let members = handle.members().await.ok().flatten().unwrap_or_default();
+    let view = handle.view();
+    let seen = Observations {
+        now: handle.now(),
+        wall: wall_now(),
+        certificates: route_certificates(&view),
+        proxies: handle.proxy_reports.problems(),
+        // With several managers, a node may have reported to another since, and a leader with a broken disk hands over.
+        conditions: if members.len() == 1 {
+            handle.conditions.borrow().clone()
+        } else {
+            [].into()
+        },
+        silent_managers: members
+            .iter()
+            .filter(|it| !it.is_responsive)
+            .map(|it| it.raft_id)
+            .collect(),
+    };
+    problems::list(&view, &seen)
+}
+
+#[derive(Debug)]
+pub(crate) struct ProblemsService(pub(crate) DriverHandle);
+
+#[tonic::async_trait]
+impl Problems for ProblemsService {
+    async fn list_problems(
+        &self,
+        request: Request<v1::ListProblemsRequest>,
+    ) -> Result<Response<v1::ListProblemsResponse>, Status> {
+        let mut found = list(&self.0).await;
+        if let CallScope::User { name, rights } = CallScope::of(&request) {
+            problems::retain_visible(&mut found, &self.0.view(), &name, &rights);
+        }
+        let omitted = found.len().saturating_sub(MAX_LISTED) as u64;
+        let listed = found.into_iter().take(MAX_LISTED).map(|problem| {
+            let (object, name) = problem.subject.parts();
+            v1::ClusterProblem {
+                object: object.to_owned(),
+                name: name.to_owned(),
+                kind: problem.kind.to_owned(),
+                cause: problem.cause,
+                next_step: problem.next_step,
+            }
+        });
+        Ok(Response::new(v1::ListProblemsResponse {
+            problems: listed.collect(),
+            omitted,
+        }))
+    }
+}

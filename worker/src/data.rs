@@ -1,0 +1,10 @@
+//! The node's data: its volumes, folders and mirrors, their writers, and the health of their disk.
+
+pub(crate) mod disk_health;
+pub(crate) mod host_paths;
+pub(crate) mod ledger;
+pub(crate) mod mirrors;
+pub(crate) mod project_files;
+pub(crate) mod storage;
+pub(crate) mod volumes;
+pub(crate) mod writers;

@@ -1,0 +1,72 @@
+//! Applies the floating addresses that the managers have assigned, and answers the leader's checks.
+//!
+//! Without a session nothing changes here, and `shoal-net` keeps the addresses.
+
+use crate::{local::{WorkerView}, session::{membership::Membership, Contact}};
+use shoal_api::v1;
+use shoal_overlay_net::floating::{self, Lease, Leases};
+use std::{io, time::Duration};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+
+/// A new holder announces itself this many times at short intervals, in case a frame is lost.
+const FIRST_ANNOUNCEMENTS: u32 = 5;
+const FIRST_INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) async fn follow(
+    leases: Leases,
+    mut membership: watch::Receiver<Membership>,
+    contact: watch::Receiver<Contact>,
+) {
+    let mut round: u32 = 0;
+    loop {
+        let is_current = round == 0 || matches!(*contact.borrow(), Contact::Manager(_));
+        let wanted = match &*membership.borrow_and_update() {
+            Membership::Unknown => None,
+            Membership::Member { addresses, .. } => Some(Vec::from_iter(addresses.iter().filter_map(lease))),
+            Membership::Removed { .. } => Some(Vec::new()),
+        };
+        let repeats = wanted.as_ref().is_some_and(|it| !it.is_empty());
+        if let Some(wanted) = wanted.filter(|_| is_current) {
+            let leases = leases.clone();
+            if let (Ok(Err(error)), 0) = (spawn_blocking(move || leases.apply(&wanted)).await, round) {
+                tracing::error!(%error, "cannot apply the floating addresses");
+            }
+        }
+        round = round.saturating_add(1);
+        tokio::select! {
+            Ok(()) = membership.changed() => round = 0,
+            () = sleep(if round < FIRST_ANNOUNCEMENTS { FIRST_INTERVAL } else { INTERVAL }), if repeats => {}
+            else => return,
+        }
+    }
+}
+
+pub(crate) async fn check(
+    worker: Option<WorkerView>,
+    request: v1::CheckAddressRequest,
+) -> v1::CheckAddressResponse {
+    let result = async {
+        let (worker, lease) = worker
+            .zip(request.address.as_ref().and_then(lease))
+            .ok_or(io::ErrorKind::InvalidInput)?;
+        if request.needs_proxy && !worker.proxy_metrics.status(false).await.is_serving {
+            return Err(io::Error::other("the proxy for routes is not running"));
+        }
+        spawn_blocking(move || floating::check(&lease, request.probe)).await?
+    };
+    let result = result.await;
+    v1::CheckAddressResponse {
+        obstacle: result.as_ref().err().map(ToString::to_string).unwrap_or_default(),
+        owner: result.ok().flatten().unwrap_or_default(),
+    }
+}
+
+fn lease(it: &v1::NodeAddress) -> Option<Lease> {
+    Some(Lease {
+        address: it.address.parse().ok()?,
+        interface: it.interface.clone(),
+        generation: it.generation,
+        holds: it.holds,
+    })
+}

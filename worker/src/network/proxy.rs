@@ -1,0 +1,154 @@
+//! Runs `shoal-http` while the cluster has routes or this node serves the dashboard.
+//!
+//! Routes and tasks come from the network tables. Settings, certificates and user lists come from a stream of their
+//! own (`link`), so that they never reach this node's disk. The proxy outlives the daemon.
+
+pub(crate) mod drain;
+mod link;
+mod processes;
+
+use crate::session::dial::Dial;
+use crate::session::membership::Membership;
+use crate::network::NetworkHub;
+use crate::session::Contact;
+use crate::worker::WorkerConfig;
+use link::{ManagerLink, ProxyRole};
+use processes::Processes;
+use shoal_api::v1;
+use shoal_http_protocol::{ProxyPaths, ProxyProcess, Status};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+/// The proxy's directory in the run directory and in the worker's state directory.
+const DIR: &str = "http";
+
+/// The interval of status requests and reports, and of attempts to start the proxy.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads the proxy's metrics. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ProxyMetrics(mpsc::Sender<Scrape>);
+
+#[derive(Debug)]
+struct Scrape {
+    with_text: bool,
+    reply: oneshot::Sender<Status>,
+}
+
+impl ProxyMetrics {
+    /// Returns the metrics in Prometheus's text format. Without a proxy, the text is empty.
+    pub async fn text(&self) -> String {
+        self.status(true).await.metrics
+    }
+
+    pub(crate) async fn status(&self, with_text: bool) -> Status {
+        let (reply, status) = oneshot::channel();
+        drop(self.0.send(Scrape { with_text, reply }).await);
+        status.await.unwrap_or_default()
+    }
+}
+
+/// Kills the proxies of a node whose worker has stopped.
+pub async fn kill_all(run_dir: &Path) {
+    for process in ProxyProcess::find(&run_dir.join(DIR)).await {
+        process.kill().await;
+    }
+}
+
+/// Supervises the proxy and the floating addresses that lead to it, until the handle is dropped.
+pub(crate) fn spawn(
+    config: &WorkerConfig,
+    network: &Arc<NetworkHub>,
+    dial: &Arc<dyn Dial>,
+    contact: &watch::Receiver<Contact>,
+    membership: &watch::Receiver<Membership>,
+) -> (ProxyMetrics, AbortOnDropHandle<()>) {
+    let paths = ProxyPaths {
+        program: config.http_program.clone(),
+        sockets: config.facts.run_dir.join(DIR),
+        logs: config.state_dir.join(DIR),
+    };
+    let (reports, (metrics, scrapes)) = (watch::Sender::default(), mpsc::channel(1));
+    let link = ManagerLink {
+        dial: Arc::clone(dial),
+        role: watch::Sender::default(),
+        reports: reports.subscribe(),
+    };
+    let supervising = supervise(
+        paths,
+        Arc::clone(network),
+        link.role.subscribe(),
+        reports,
+        scrapes,
+    );
+    let linking = link.run(network.routed_services(), contact.clone(), membership.clone());
+    let leases = shoal_overlay_net::floating::Leases::new(&config.net.run_dir);
+    let addresses = crate::network::floating::follow(leases, membership.clone(), contact.clone());
+    let task = tokio::spawn(async move {
+        tokio::join!(supervising, linking, addresses);
+    });
+    (ProxyMetrics(metrics), AbortOnDropHandle::new(task))
+}
+
+async fn supervise(
+    paths: ProxyPaths,
+    network: Arc<NetworkHub>,
+    mut roles: watch::Receiver<ProxyRole>,
+    reports: watch::Sender<v1::ProxyReport>,
+    mut scrapes: mpsc::Receiver<Scrape>,
+) {
+    let (mut processes, mut routed) = (Processes::adopt(paths).await, network.routed_services());
+    let mut scrape: Option<Scrape> = None;
+    loop {
+        let services = routed.borrow_and_update().clone();
+        let role = roles.borrow_and_update().clone();
+        let (error, is_needed) = (
+            processes.reconcile(&services, &role).await.err(),
+            role.needs_proxy(&services),
+        );
+        let status = processes
+            .update(services, role, scrape.as_ref().is_some_and(|it| it.with_text))
+            .await;
+        network.set_proxy_ports(processes.ports()).await;
+        report(
+            &reports,
+            error.map_or_else(|| status.problems.join("; "), |error| error.to_string()),
+            &status,
+        );
+        if let Some(Scrape { reply, .. }) = scrape.take() {
+            drop(reply.send(status));
+        }
+        let polls = is_needed || !processes.is_empty();
+        tokio::select! {
+            Ok(()) = routed.changed() => {}
+            Ok(()) = roles.changed() => {}
+            Some(next) = scrapes.recv() => scrape = Some(next),
+            () = processes.changed() => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if polls => {}
+        }
+    }
+}
+
+/// Queues a report, unless both it and the previous one are empty.
+fn report(reports: &watch::Sender<v1::ProxyReport>, problem: String, status: &Status) {
+    let canaries = status.canaries.iter().map(|count| v1::CanaryCount {
+        service: count.service.to_string(),
+        since: count.since.0,
+        requests: count.requests,
+        errors: count.errors,
+    });
+    let report = v1::ProxyReport {
+        problem,
+        canaries: canaries.collect(),
+        waiting: status.waiting.iter().map(ToString::to_string).collect(),
+    };
+    reports.send_if_modified(|current| {
+        if !report.problem.is_empty() && report.problem != current.problem {
+            tracing::error!(reason = report.problem, "cannot serve routes; retrying");
+        }
+        std::mem::replace(current, report) != *current || *current != v1::ProxyReport::default()
+    });
+}

@@ -1,0 +1,99 @@
+//! Converts between the cluster's dispatcher types and the worker's own. `shoal_api` converts the protobuf
+//! messages.
+//!
+//! Used by the session. It does not repeat the validation of those conversions.
+
+use crate::tasks::assignment::{AssignedTask, AssignmentUpdate, Position, TaskProgress};
+use crate::session::board::PostedReport;
+use shoal_core::plan::dispatcher::{self, Assignments, TaskAssignment, TaskReport};
+use shoal_core::model::{ContainerIdFormat, TaskStatus, Timestamp, Wait, task_of_container};
+use shoal_core::data::volumes::writers::WriterLimits;
+
+pub(crate) fn position(position: dispatcher::Position) -> Position {
+    Position {
+        epoch: position.epoch,
+        index: position.index,
+    }
+}
+
+pub(crate) fn update(assignments: Assignments) -> AssignmentUpdate {
+    let at = position(assignments.position);
+    let tasks = assignments.tasks.into_iter().map(assigned).collect();
+    let tables = assignments.tables;
+    match assignments.prev {
+        None => AssignmentUpdate::Full { at, tasks, tables },
+        Some(prev) => AssignmentUpdate::Diff {
+            prev: position(prev),
+            at,
+            changed: tasks,
+            removed: assignments.removed,
+            tables,
+        },
+    }
+}
+
+fn assigned(assignment: TaskAssignment) -> AssignedTask {
+    let task = assignment.task;
+    // The resolved networks are in the same order as the spec's.
+    let uses = assignment.spec.networks.iter().zip(&assignment.networks);
+    let chosen =
+        uses.filter_map(|(network_use, resolved)| Some((resolved.network.clone(), network_use.mac_address?)));
+    let reported = task.status.container.as_deref().and_then(task_of_container);
+    AssignedTask {
+        // Infer the ID format from the container ID that the managers know. This matters only if the worker
+        // has lost its stored assignment, whose value otherwise replaces this one.
+        legacy_container_id: matches!(reported, Some((_, _, ContainerIdFormat::Legacy))),
+        mac_addresses: chosen.collect(),
+        // Managers of earlier releases send no limits, but omit the name of a removed service.
+        writer_limits: match assignment.service_name.is_empty() {
+            true => WriterLimits::without_service(&assignment.spec.container),
+            false => assignment.writer_limits,
+        },
+        id: task.id,
+        service: task.service,
+        service_name: assignment.service_name,
+        stack_name: assignment.stack_name,
+        service_labels: assignment.service_labels,
+        slot: task.slot,
+        desired: task.desired,
+        spec: assignment.spec,
+        ports: assignment.ports,
+        attachments: task.attachments,
+        network_container: task.network_container,
+        own: assignment.standalone,
+        depends_on: assignment.depends_on,
+        data: assignment.data,
+        hold: assignment.hold,
+        known: TaskProgress {
+            attempt: task.status.attempt,
+            state: task.status.state,
+        },
+    }
+}
+
+pub(crate) fn report(posted: &PostedReport) -> TaskReport {
+    let report = &posted.report;
+    let status = TaskStatus {
+        state: report.state,
+        attempt: report.attempt,
+        message: report.message.clone(),
+        error: report.error.clone(),
+        exit_code: report.exit_code,
+        container: Some(posted.container.to_string()),
+        pid: report.pid,
+        // The managers fill in `at` and `started`.
+        at: Timestamp::ZERO,
+        started: None,
+        wall: posted.wall,
+    };
+    let wait = report.wait.map(|code| Wait {
+        code,
+        since: Timestamp::ZERO,
+        detail: report.message.clone(),
+    });
+    TaskReport {
+        task: posted.task.id.clone(),
+        status,
+        wait,
+    }
+}

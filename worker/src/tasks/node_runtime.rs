@@ -1,0 +1,605 @@
+//! The real implementation of `TaskRuntime`: translates tasks, calls the runtime, and turns errors into
+//! messages for users.
+//!
+//! Called by task runners. Lifecycle decisions are made by `TaskMachine`.
+
+use crate::tasks::assignment::AssignedTask;
+use crate::clock;
+use crate::tasks::docker_socket::DockerSocket;
+use crate::tasks::health::{HealthPlan, OUTPUT_LIMIT, ProbeResult};
+use crate::tasks::hooks::HookResult;
+use crate::data::host_paths::MountWait;
+use crate::images::image_fetch::ImageFetcher;
+use crate::data::ledger::DataLedger;
+use crate::tasks::payloads::{self, PayloadCache, PayloadError};
+use crate::network::ports;
+use crate::tasks::runtime::TaskRuntime;
+use crate::data::storage::Storage;
+use crate::tasks::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
+use crate::tasks::throttle::Throttle;
+use crate::tasks::translate;
+use futures::StreamExt;
+use shoal_agent_runtime::{
+    ContainerId, ContainerState, ContainerWrites, CreateError, ExecError, ExecOutput, ExecSpec, Exit,
+    KillError, PauseError, Runtime, Signal, StartError,
+};
+use shoal_core::error_chain;
+use shoal_core::model::{Hook, NetworkMode, TaskId, is_project_image};
+use shoal_images::image::{Digest, ImageConfig, Progress, Reference};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long to keep reading after a probe or hook exits. Output may arrive late, but child processes could
+/// hold the pipe open forever.
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Timeout for asking a manager whether a tag came from a registry. If it expires, the task starts and the
+/// local image is not tagged.
+const TAG_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The `TaskRuntime` that is backed by this node's container runtime.
+#[derive(Clone, Debug)]
+pub struct NodeRuntime {
+    runtime: Runtime,
+    /// The host's address as seen from containers.
+    host: IpAddr,
+    others: ImageFetcher,
+    payloads: PayloadCache,
+    docker: DockerSocket,
+    storage: Storage,
+    creations: Arc<Throttle>,
+    /// Separate from `creations`, so that a backlog of starts does not delay stops.
+    removals: Arc<Throttle>,
+}
+
+impl NodeRuntime {
+    pub(crate) fn new(
+        runtime: Runtime,
+        host: IpAddr,
+        others: ImageFetcher,
+        payloads: PayloadCache,
+        docker: DockerSocket,
+        storage: Storage,
+    ) -> Self {
+        Self {
+            runtime,
+            host,
+            others,
+            payloads,
+            docker,
+            storage,
+            creations: Arc::default(),
+            removals: Arc::default(),
+        }
+    }
+
+    async fn config(&self, digest: &str) -> Option<ImageConfig> {
+        let digest: Digest = digest.parse().ok()?;
+        self.runtime.images().config(&digest).await.ok()
+    }
+
+    /// Returns the health check, shell and stop signal of a task's image, if this node has the image.
+    async fn image_facts(&self, task: &AssignedTask) -> Option<ImageFacts> {
+        let config = self.task_image_config(task).await?;
+        Some(translate::image_facts(&config))
+    }
+
+    async fn task_image_config(&self, task: &AssignedTask) -> Option<ImageConfig> {
+        let task = self.pinned(task).await.ok()?;
+        self.config(task.spec.container.image_digest.as_deref()?).await
+    }
+
+    /// Returns the task with all image digests filled in. Digests that were not resolved when the service was
+    /// created come from this node's images.
+    async fn pinned<'a>(&self, task: &'a AssignedTask) -> Result<Cow<'a, AssignedTask>, Failure> {
+        if task.spec.container.images().all(|(_, digest)| digest.is_some()) {
+            return Ok(Cow::Borrowed(task));
+        }
+        let mut task = task.clone();
+        let container = &mut task.spec.container;
+        if container.image_digest.is_none() {
+            container.image_digest = Some(self.local_digest(&container.image).await?);
+        }
+        for (image, digest) in container.mounted_images_mut() {
+            if digest.is_none() {
+                *digest = Some(self.local_digest(image).await?);
+            }
+        }
+        Ok(Cow::Owned(task))
+    }
+
+    /// Returns the digest of the local image with this name.
+    async fn local_digest(&self, image: &str) -> Result<String, Failure> {
+        let reference: Reference = image.parse().map_err(|error| to_failure(&error))?;
+        let found = self.runtime.images().resolve_local(&reference).await;
+        match found.map_err(|error| to_failure(&error))? {
+            Some(digest) => Ok(digest.to_string()),
+            None => Err(Failure::new(format!(
+                "image {image} is not on this node, and its service was created without resolving it: \
+                 load it here, or update the service with --image {image}"
+            ))),
+        }
+    }
+
+    /// Fetches an image unless it is present. With `keep_tag`, an image from a registry gets the tag that the
+    /// user specified.
+    async fn fetch_one(
+        &self,
+        (image, digest): (&str, &str),
+        keep_tag: bool,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let is_here = self.config(digest).await.is_some();
+        if is_here && !keep_tag {
+            return Ok(());
+        }
+        if is_project_image(image) {
+            return self
+                .storage
+                .project_files
+                .fetch(image, progress)
+                .await
+                .map_err(Failure::new);
+        }
+        let reference: Reference = image.parse().map_err(|error| to_failure(&error))?;
+        let parsed: Digest = digest.parse().map_err(|error| to_failure(&error))?;
+        let keep_tag = keep_tag && reference.digest().is_none();
+        let images = self.runtime.images();
+        let is_registry_tag = || self.others.is_registry_tag(&reference, &parsed);
+        let gets_tag = if is_here {
+            keep_tag
+                && images.lacks_tag(&reference, &parsed).await.unwrap_or(false)
+                && tokio::time::timeout(TAG_TIMEOUT, is_registry_tag()).await == Ok(true)
+        } else {
+            let pinned = reference.with_digest(parsed.clone());
+            let fetch = || self.others.fetch(images, (&pinned, &parsed), progress);
+            let fetched = self.storage.room.with_room(fetch).await;
+            let is_pulled = fetched.map_err(|error| {
+                Failure::new(format!(
+                    "image {image} ({digest}) is neither on this node nor on another one that answers, and could not be pulled: {}",
+                    error_chain(&error)
+                ))
+            })?;
+            keep_tag && (is_pulled || is_registry_tag().await)
+        };
+        if gets_tag && let Err(error) = images.tag_pulled(&reference, &parsed).await {
+            tracing::warn!(image, error = %error_chain(&error), "cannot tag a pulled image");
+        }
+        Ok(())
+    }
+}
+
+impl NodeRuntime {
+    /// Returns the anonymous volumes of a task's container, or `None` if the image that declares them is
+    /// unavailable.
+    async fn anonymous_volumes(&self, id: &ContainerId, task: &AssignedTask) -> Option<Vec<String>> {
+        let config = self.task_image_config(task).await?;
+        let declared = translate::image_volumes(id, task, &config.volumes).into_iter();
+        let mut volumes = translate::anonymous_volumes(id, task);
+        volumes.extend(declared.map(|volume| volume.source));
+        Some(volumes)
+    }
+
+    async fn remove_volumes(&self, volumes: Vec<String>) {
+        for volume in volumes {
+            let store = self.runtime.volumes().clone();
+            let is_plugin = store
+                .inspect(&volume)
+                .await
+                .is_ok_and(|volume| volume.is_plugin());
+            let removal = async move {
+                if let Err(error) = store.destroy(&volume, &[], false).await {
+                    tracing::debug!(volume, error = %error_chain(&error), "cannot remove an anonymous volume");
+                }
+            };
+            if is_plugin {
+                // A plugin may hang, which must not delay the cleanup of other containers.
+                tokio::spawn(removal);
+            } else {
+                removal.await;
+            }
+        }
+    }
+
+    /// Finds the anonymous volumes of a container by name, for when its task or image is unknown.
+    async fn find_anonymous_volumes(&self, id: &ContainerId) -> Vec<String> {
+        let listed = self.runtime.volumes().list().await;
+        let listed = listed.unwrap_or_else(|error| {
+            tracing::warn!(error = %error_chain(&error), "cannot list volumes; orphaned anonymous volumes are kept");
+            Vec::new()
+        });
+        let names = listed.into_iter().map(|volume| volume.name);
+        names
+            .filter(|name| translate::is_anonymous_of(id, name))
+            .collect()
+    }
+}
+
+fn to_failure(error: &dyn std::error::Error) -> Failure {
+    Failure::new(error_chain(error))
+}
+
+impl TaskRuntime for NodeRuntime {
+    async fn has_image(&self, task: &AssignedTask) -> bool {
+        let Ok(task) = self.pinned(task).await else {
+            return false;
+        };
+        for (_, digest) in task.spec.container.images() {
+            if self.config(digest.unwrap_or_default()).await.is_none() {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn fetch(&self, task: &AssignedTask, progress: &Progress) -> Result<ImageFacts, Failure> {
+        let task = self.pinned(task).await?;
+        for (image, digest) in task.spec.container.images() {
+            // Only standalone containers tag the image that they pull. As in Swarm, service tasks do not,
+            // because they may be pinned to an older digest.
+            self.fetch_one((image, digest.unwrap_or_default()), task.own, progress)
+                .await?;
+        }
+        Ok(self.image_facts(&task).await.unwrap_or_default())
+    }
+
+    async fn prepare_paths(&self, task: &AssignedTask) -> Result<(), MountWait> {
+        // A standalone container fails in `create` instead, since its user may be waiting for the result.
+        if !task.own {
+            let admitted = DataLedger::new(&self.runtime).admit(task).await;
+            admitted.map_err(|error| MountWait::MissingData(error_chain(&error)))?;
+        }
+        self.storage
+            .host_paths
+            .prepare(task)
+            .await
+            .map_err(MountWait::Placement)
+    }
+
+    async fn prepare_payloads(&self, id: &ContainerId, task: &AssignedTask) -> Result<(), PayloadError> {
+        self.payloads.prepare(id, task).await
+    }
+
+    fn forget_payloads(&self, task: &TaskId) {
+        self.payloads.forget(task);
+    }
+
+    async fn inspect(&self, task: &AssignedTask) -> ImageFacts {
+        self.image_facts(task).await.unwrap_or_default()
+    }
+
+    async fn create(&self, id: &ContainerId, task: &AssignedTask, attempt: u32) -> Result<(), Failure> {
+        let ledger = DataLedger::new(&self.runtime);
+        ledger.admit(task).await.map_err(|error| to_failure(&error))?;
+        let missing = translate::bind_sources_to_create(task).into_iter();
+        for path in missing.filter(|path| !self.docker.substitutes_for(path)) {
+            create_dir_if_missing(&path).await.map_err(|error| {
+                Failure::new(format!(
+                    "cannot create the bind source {}: {error}",
+                    path.display()
+                ))
+            })?;
+        }
+        let resolved = self.pinned(task).await?;
+        let mut spec = translate::container_spec(id, &resolved, attempt, self.host)?;
+        if !task.own {
+            // Cap the CPU limit at this node's CPU count: a service's limit may exceed what a small node has.
+            let all = u64::from(self.runtime.facts().cpus) * 1_000_000_000;
+            spec.limits.cpu_nanos = spec.limits.cpu_nanos.map(|limit| limit.min(all));
+        }
+        if let Some(config) = self.task_image_config(task).await {
+            let declared = translate::image_volumes(&translate::files_id(id, task), task, &config.volumes);
+            spec.mounts.extend(declared);
+        }
+        if !task.spec.container.cdi.is_empty() {
+            let present = self.runtime.cdi_devices().await;
+            spec.cdi_devices = translate::cdi_devices(task, &present)?;
+        }
+        let placeholder = self.docker.substitute(&mut spec.mounts).await;
+        spec.payloads = payloads::files(task);
+        let payloads = self.payloads.get(id, task);
+        let creating = Box::pin(self.runtime.create_with(spec, payloads.as_deref()));
+        let created = self.creations.run(creating).await;
+        drop(placeholder);
+        match created.is_ok() {
+            true => ledger.record_mounts(task).await,
+            false => self.docker.release_placeholder(&self.runtime).await,
+        }
+        created.map_err(|error| Failure {
+            message: error_chain(&error),
+            exit_code: match &error {
+                CreateError::Command { exit_code, .. } => Some(*exit_code),
+                _ => None,
+            },
+        })
+    }
+
+    async fn namespace(&self, id: &ContainerId) -> Result<PathBuf, Failure> {
+        let found = self.runtime.network_namespace(id).await;
+        found.map_err(|error| to_failure(&error))
+    }
+
+    async fn check_ports(&self, task: &AssignedTask) -> Result<(), Failure> {
+        // Only host-network tasks need this check. For other tasks, the overlay network reserves the ports
+        // and reports conflicts.
+        if task.ports.is_empty() || task.spec.container.network != NetworkMode::Host {
+            return Ok(());
+        }
+        let published = task.ports.clone();
+        let taken = tokio::task::spawn_blocking(move || ports::find_conflict(&published)).await;
+        match taken {
+            Ok(Some(message)) => Err(Failure::new(message)),
+            // If the check itself panicked, start the task anyway. Its program reports any bind error.
+            Ok(None) | Err(_) => Ok(()),
+        }
+    }
+
+    async fn start(&self, id: &ContainerId) -> Result<StartedProcess, Failure> {
+        match self.runtime.start(id).await {
+            Ok(started) => Ok(StartedProcess {
+                pid: started.pid,
+                started: clock::to_instant(started.at),
+            }),
+            Err(error) => Err(Failure {
+                message: error_chain(&error),
+                exit_code: match &error {
+                    StartError::Command { exit_code, .. } => Some(*exit_code),
+                    _ => None,
+                },
+            }),
+        }
+    }
+
+    async fn kill(&self, id: &ContainerId, signal: Signal) -> Result<(), Failure> {
+        if signal != Signal::KILL {
+            self.runtime.drain_plugin(id).await;
+        }
+        match self.runtime.kill(id, signal).await {
+            Ok(()) | Err(KillError::NotFound(_) | KillError::NotRunning(_)) => Ok(()),
+            Err(error) => Err(to_failure(&error)),
+        }
+    }
+
+    async fn resume(&self, id: &ContainerId) {
+        match self.runtime.unpause(id).await {
+            Ok(()) | Err(PauseError::NotPaused(_) | PauseError::NotFound(_) | PauseError::NotRunning(_)) => {}
+            Err(error) => {
+                tracing::warn!(container = %id, error = %error_chain(&error), "cannot unpause a container");
+            }
+        }
+    }
+
+    async fn limit(&self, id: &ContainerId, task: &AssignedTask) -> Result<(), Failure> {
+        let limits = translate::limits(&task.spec.container);
+        self.runtime
+            .update_limits(id, &limits)
+            .await
+            .map_err(|error| to_failure(&error))
+    }
+
+    async fn wait(&self, id: &ContainerId) -> Result<Exit, Failure> {
+        let exit = self.runtime.wait(id).await.map_err(|error| to_failure(&error))?;
+        // Unmount before the exit is reported, because the replacement may start on another node at once.
+        self.runtime.release_plugin_volumes(id).await;
+        self.docker.release_placeholder(&self.runtime).await;
+        self.runtime
+            .lost_volume(id)
+            .map_or(Ok(exit), |reason| Err(Failure::new(reason)))
+    }
+
+    async fn probe(&self, id: &ContainerId, plan: &HealthPlan) -> ProbeResult {
+        let began = Instant::now();
+        let mut output = Vec::new();
+        let spec = ExecSpec {
+            args: plan.command.clone(),
+            env: Vec::new(),
+            workdir: None,
+            user: None,
+            privileged: false,
+            tty: None,
+            stdin: false,
+        };
+        let run =
+            tokio::time::timeout(plan.timeout, exec_capturing(&self.runtime, id, spec, &mut output)).await;
+        let (exit_code, note) = match run {
+            Ok(Ok(code)) => (Some(code), None),
+            Ok(Err(ExecError::Command { message, exit_code })) => (Some(exit_code), Some(message)),
+            Ok(Err(error)) => (None, Some(error_chain(&error))),
+            Err(_) => (
+                None,
+                Some(format!("Health check exceeded timeout ({:?})", plan.timeout)),
+            ),
+        };
+        let mut text = String::from_utf8_lossy(&output).into_owned();
+        if let Some(note) = note {
+            text = if text.is_empty() {
+                note
+            } else {
+                format!("{note}: {text}")
+            };
+        }
+        ProbeResult {
+            started_at: began,
+            exit_code,
+            output: text,
+        }
+    }
+
+    async fn hook(&self, id: &ContainerId, hook: &Hook) -> HookResult {
+        run_hook(&self.runtime, id, hook).await
+    }
+
+    async fn remove(&self, id: &ContainerId, task: Option<&AssignedTask>) -> Result<(), Failure> {
+        let volumes = match task {
+            // Keep a standalone container's anonymous volumes until its writable layer is removed.
+            Some(task) if task.own => Some(Vec::new()),
+            Some(task) => self.anonymous_volumes(id, task).await,
+            None => None,
+        };
+        let removed = self.removals.run(Box::pin(self.runtime.remove(id))).await;
+        removed.map_err(|error| to_failure(&error))?;
+        self.docker.release_placeholder(&self.runtime).await;
+        let volumes = match volumes {
+            Some(volumes) => volumes,
+            None => self.find_anonymous_volumes(id).await,
+        };
+        self.remove_volumes(volumes).await;
+        Ok(())
+    }
+
+    async fn layers(&self) -> Vec<ContainerId> {
+        self.runtime.persistent_layers().await.unwrap_or_else(|error| {
+            tracing::warn!(error = %error_chain(&error), "cannot list container layers; orphaned ones are kept");
+            Vec::new()
+        })
+    }
+
+    async fn remove_layer(&self, layer: &ContainerId) {
+        if let Err(error) = self.runtime.remove_layer(layer).await {
+            tracing::warn!(%layer, error = %error_chain(&error), "cannot remove the layer of a removed container");
+            return;
+        }
+        self.remove_volumes(self.find_anonymous_volumes(layer).await)
+            .await;
+    }
+
+    async fn list(&self) -> Result<Vec<(ContainerId, ExistingContainer)>, Failure> {
+        let listed = self.runtime.list().await.map_err(|error| to_failure(&error))?;
+        let found = listed.into_iter().map(|status| {
+            let found = match status.state {
+                ContainerState::Created => ExistingContainer::Created,
+                ContainerState::Exited(exit) => ExistingContainer::Exited(exit),
+                ContainerState::Running => ExistingContainer::Running(StartedProcess {
+                    pid: status.pid.unwrap_or(0),
+                    started: status.started_at.map_or_else(Instant::now, clock::to_instant),
+                }),
+            };
+            (status.id, found)
+        });
+        Ok(found.collect())
+    }
+
+    async fn container_ids(&self) -> Result<BTreeSet<ContainerId>, Failure> {
+        let ids = self.runtime.container_ids().await;
+        ids.map(BTreeSet::from_iter).map_err(|error| to_failure(&error))
+    }
+
+    async fn writes(&self, id: &ContainerId) -> Result<ContainerWrites, Failure> {
+        self.runtime.writes(id).await.map_err(|error| to_failure(&error))
+    }
+
+    async fn logged(&self) -> Vec<ContainerId> {
+        self.runtime.containers_with_logs().await.unwrap_or_else(|error| {
+            tracing::warn!(error = %error_chain(&error), "cannot list container logs; orphaned ones are kept");
+            Vec::new()
+        })
+    }
+
+    async fn orphaned_log_sizes(&self) -> BTreeMap<ContainerId, u64> {
+        let logs = self.runtime.orphaned_logs().await.unwrap_or_else(|error| {
+            tracing::warn!(error = %error_chain(&error), "cannot measure the logs of removed containers");
+            Vec::new()
+        });
+        logs.into_iter().map(|log| (log.id, log.bytes)).collect()
+    }
+
+    async fn remove_logs(&self, id: &ContainerId) {
+        if let Err(error) = self.runtime.remove_logs(id).await {
+            tracing::warn!(container = %id, error = %error_chain(&error), "cannot remove an old log");
+        }
+    }
+}
+
+/// Creates a directory if nothing exists at `path`. An existing file or socket is mounted as is.
+async fn create_dir_if_missing(path: &Path) -> std::io::Result<()> {
+    if tokio::fs::try_exists(path).await? {
+        return Ok(());
+    }
+    tokio::fs::create_dir_all(path).await
+}
+
+/// Runs a hook in a container.
+pub(crate) async fn run_hook(runtime: &Runtime, id: &ContainerId, hook: &Hook) -> HookResult {
+    let spec = ExecSpec {
+        args: hook.command.clone(),
+        env: hook.env.clone().into_iter().collect(),
+        workdir: hook.workdir.clone(),
+        user: hook.user.clone(),
+        privileged: hook.privileged,
+        tty: None,
+        stdin: false,
+    };
+    let mut output = Vec::new();
+    match exec_capturing(runtime, id, spec, &mut output).await {
+        Ok(code) => HookResult {
+            exit_code: Some(code),
+            output: String::from_utf8_lossy(&output).into_owned(),
+        },
+        Err(ExecError::Command { message, exit_code }) => HookResult {
+            exit_code: Some(exit_code),
+            output: message,
+        },
+        Err(error) => HookResult {
+            exit_code: None,
+            output: error_chain(&error),
+        },
+    }
+}
+
+/// Runs a probe or hook. Output beyond the limit is read and discarded, so that the process never blocks.
+async fn exec_capturing(
+    runtime: &Runtime,
+    id: &ContainerId,
+    spec: ExecSpec,
+    output: &mut Vec<u8>,
+) -> Result<i32, ExecError> {
+    let mut session = runtime.exec(id, spec).await?;
+    let mut open = true;
+    let mut ended = None;
+    let mut drain_deadline = None;
+    loop {
+        tokio::select! {
+            biased;
+            next = session.output.next(), if open => match next {
+                Some(Ok(ExecOutput::Stdout(bytes) | ExecOutput::Stderr(bytes))) => {
+                    let room = OUTPUT_LIMIT.saturating_sub(output.len());
+                    output.extend(bytes.iter().take(room));
+                }
+                Some(Err(_)) | None => open = false,
+            },
+            code = session.exit.wait(), if ended.is_none() => {
+                ended = Some(code);
+                drain_deadline = Some(Instant::now() + OUTPUT_DRAIN_TIMEOUT);
+            }
+            () = clock::sleep_until(drain_deadline) => open = false,
+        }
+        if !open && let Some(code) = ended.take() {
+            return code;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::create_dir_if_missing;
+    use std::os::unix::net::UnixListener;
+
+    #[tokio::test]
+    async fn creates_only_missing_bind_sources() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        std::fs::write(path("app.conf"), "conf").unwrap();
+        let _listener = UnixListener::bind(path("app.sock")).unwrap();
+        for name in ["app.conf", "app.sock", "data/new", "data/new"] {
+            create_dir_if_missing(&path(name)).await.unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(path("app.conf")).unwrap(), "conf");
+        assert!(path("data/new").is_dir());
+        let below_a_file = create_dir_if_missing(&path("app.conf/x")).await.unwrap_err();
+        assert_eq!(below_a_file.kind(), std::io::ErrorKind::NotADirectory);
+    }
+}
