@@ -1,6 +1,7 @@
 //! The build script of `shoal` and `shoald`. Sets `SHOAL_COMMIT` to the commit that they are built from.
 //!
-//! A packager who builds outside a Git checkout can set that variable. Otherwise it is empty there.
+//! A packager who builds outside a Git checkout can set that variable. Otherwise it is empty there, and also in
+//! development builds, which every commit would recompile.
 
 use std::{
     env,
@@ -13,8 +14,9 @@ fn main() -> io::Result<()> {
     let mut out = io::stdout();
     writeln!(out, "cargo::rerun-if-env-changed=SHOAL_COMMIT")?;
     let mut commit = env::var("SHOAL_COMMIT").ok();
+    let is_optimised = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     // An exported tree may lie inside another project's checkout.
-    if commit.is_none() && Path::new("../.git").exists() {
+    if commit.is_none() && is_optimised && Path::new("../.git").exists() {
         commit = git(&["rev-parse", "--short=8", "HEAD"]);
         // The reflog changes with every commit and checkout. Cargo would always rerun this for a missing file.
         for name in ["HEAD", "logs/HEAD"] {

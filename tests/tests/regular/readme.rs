@@ -6,18 +6,17 @@
 //! content.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, InteractiveShell, dist, script};
+use shoal_tests::{Host, HostOptions, InteractiveShell, dist, document, script};
 use std::{fs, path::Path};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const README: &str = include_str!("../../../README.md");
 
 /// Number of log lines to wait for before Ctrl-C.
 const ENOUGH_LINES: usize = 3;
 
 /// Returns the lines of the first fenced block under a heading.
-fn block(heading: &str) -> Result<Vec<&'static str>> {
-    let (_, section) = README
+fn block<'a>(page: &'a str, heading: &str) -> Result<Vec<&'a str>> {
+    let (_, section) = page
         .split_once(&format!("\n{heading}\n"))
         .context("no such heading")?;
     let (_, rest) = section.split_once("\n```\n").context("no block")?;
@@ -58,7 +57,8 @@ fn readme_quick_start_works() -> Result<()> {
     // The commands must find the daemon of `dev up` without help from the test's environment.
     let mut shell = InteractiveShell::new(&host, ROOT, &environment)?;
     shell.line("unset SHOAL_HOST")?;
-    let lines = block("## Use it")?;
+    let readme = document("README.md")?;
+    let lines = block(&readme, "## Use it")?;
     ensure!(lines.len() > 5, "{lines:?}");
     for line in lines {
         let (code, output) = type_line(&mut shell, line).with_context(|| line.to_owned())?;

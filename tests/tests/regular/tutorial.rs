@@ -5,11 +5,9 @@
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
-    Host, InteractiveShell, Lan, Pebble, address, cluster, curl, dist, finish, folder_store, wait_for,
-    wait_nodes,
+    Host, InteractiveShell, Lan, Pebble, address, cluster, curl, dist, document, finish, folder_store,
+    wait_for, wait_nodes,
 };
-
-const TUTORIAL: &str = include_str!("../../../docs/getting-started.md");
 
 #[test]
 fn tutorial_commands_work() -> Result<()> {
@@ -25,7 +23,7 @@ fn tutorial_commands_work() -> Result<()> {
         "default",
         &store.display().to_string(),
     ])?;
-    let page = TUTORIAL.replace("www.example.com", "shop.test");
+    let page = document("docs/getting-started.md")?.replace("www.example.com", "shop.test");
     let laptop = lan.client("laptop")?;
     let mut shell = open_shell(&laptop, &hosts[0], &page)?;
 

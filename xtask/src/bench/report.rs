@@ -3,8 +3,6 @@
 use anyhow::{Context, Result};
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
-const METHOD: &str = include_str!("method.md");
-
 const TABLE_HEAD: &str = "| Figure | Median | Worst | Runs | Notes |\n|---|--:|--:|--:|---|";
 
 /// Whether lower or higher values of a figure are better.
@@ -81,7 +79,7 @@ impl Report {
         &self.tables
     }
 
-    /// Returns the whole page. Sections that this run did not measure are taken from the `old` page.
+    /// Returns the whole page. The method, and sections that this run did not measure, are taken from the `old` page.
     pub(crate) fn document<'a>(&self, old: &str, titles: impl Iterator<Item = &'a str>) -> String {
         let mut titles: Vec<&str> = titles.collect();
         titles.dedup();
@@ -91,7 +89,7 @@ impl Report {
                 page += &format!("\n## {section}");
             }
         }
-        format!("{page}\n{METHOD}")
+        page + old.find("\n## Method\n").map_or("", |start| &old[start..])
     }
 }
 
@@ -188,9 +186,9 @@ mod tests {
         let mut report = Report::new().unwrap();
         report.start_section("B");
         report.add_unmeasured("new").unwrap();
-        let old = "# Benchmarks\n\n## A\n\nkept\n\n## B\n\nreplaced\n\n## Gone\n\n## Method\n\nstale\n";
+        let old = "# Benchmarks\n\n## A\n\nkept\n\n## B\n\nreplaced\n\n## Gone\n\n## Method\n\nkept too\n";
         let page = report.document(old, ["A", "A", "B", "C"].into_iter());
-        let expected = format!("\n## A\n\nkept\n{}\n{METHOD}", report.text());
+        let expected = format!("\n## A\n\nkept\n{}\n## Method\n\nkept too\n", report.text());
         assert_eq!(page.split_once("machine.\n").unwrap().1, expected);
     }
 }

@@ -107,6 +107,16 @@ fn check_code(source: &Source, is_test: bool, report: &mut impl FnMut(String, bo
             true,
         );
     }
+    if !here
+        && code
+            .lines()
+            .any(|line| line.contains("include_str!") && line.contains(".md\""))
+    {
+        report(
+            "an embedded document: read it at run time, so that editing it compiles nothing".to_owned(),
+            true,
+        );
+    }
     // CI lints a library while compiling its tests, where Clippy does not check for wildcard imports.
     let is_wildcard = |line: &str| line.starts_with("use ") && line.contains('*') && line != "use super::*;";
     if !is_test

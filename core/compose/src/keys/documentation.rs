@@ -223,7 +223,8 @@ const REMOVED_BY_LOADER: Keys = &[("targets", Supported), ("traefik", Supported)
 
 #[test]
 fn extension_doc_matches_key_tables() {
-    let document = include_str!("../../../../docs/x-shoal.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/x-shoal.md");
+    let document = fs::read_to_string(path).unwrap();
     let sections: BTreeMap<&str, &str> = document
         .split("\n## ")
         .filter_map(|section| section.split_once('\n'))

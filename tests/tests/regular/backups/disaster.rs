@@ -1,9 +1,7 @@
 //! Destroys every machine of a cluster that runs postgres, and rebuilds it with the commands of `docs/backups.md`.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, Postgres, S3Server, WAIT_TIMEOUT, cluster, finish, join, until};
-
-const MANUAL: &str = include_str!("../../../../docs/backups.md");
+use shoal_tests::{Host, Lan, Postgres, S3Server, WAIT_TIMEOUT, cluster, document, finish, join, until};
 
 const STACK: &str = "
 services:
@@ -21,7 +19,8 @@ volumes:
 
 /// Runs the manual's first command that starts with `start` in the host's `/root`, against the test's bucket.
 fn follow_manual(host: &Host, server: &S3Server, section: &str, start: &str, extra: &str) -> Result<String> {
-    let (_, text) = MANUAL
+    let manual = document("docs/backups.md")?;
+    let (_, text) = manual
         .split_once(&format!("\n## {section}\n"))
         .context("no such section")?;
     let mut commands = text
