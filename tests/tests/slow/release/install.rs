@@ -1,15 +1,11 @@
 //! Installs the last commit with the `cargo install` command of `docs/installing.md`, and deploys a stack.
 //!
-//! It compiles everything again, so only `make test-release` runs it. `SHOAL_INSTALL_TARGET_DIR` names a build
-//! directory to reuse.
+//! It compiles everything again, so only `make test-release` runs it. Later runs reuse the dependencies in
+//! `target/tmp/install`.
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, until};
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, path::Path, process::Command};
 
 const STACK: &str = "
 services:
@@ -54,8 +50,7 @@ fn cargo_install(prefix: &Path) -> Result<()> {
         .split(' ');
     let url = format!("file://{}", repository.display());
     // The packages share one build directory, so that their dependencies are compiled once.
-    let target_dir =
-        std::env::var_os("SHOAL_INSTALL_TARGET_DIR").map_or(prefix.join("target"), PathBuf::from);
+    let target_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("install");
     if target_dir.exists() {
         // Cargo would reuse the build scripts and libraries of an earlier commit.
         let status = Command::new(env!("CARGO"))
@@ -69,7 +64,6 @@ fn cargo_install(prefix: &Path) -> Result<()> {
         .arg(prefix)
         .args(args.map(|word| if word == "URL" { &url } else { word }))
         .env("CARGO_TARGET_DIR", target_dir)
-        .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .output()?;
     ensure!(
         output.status.success(),

@@ -47,17 +47,23 @@ struct Site<'a> {
     start: Instant,
 }
 
-/// Setting up the machines takes minutes, so all parts share them.
 #[test]
 fn a_database_survives_each_of_its_machines() -> Result<()> {
+    with_site(lose_machines)
+}
+
+#[test]
+fn a_mirror_is_converted_restored_grown_and_moved() -> Result<()> {
     with_site(|site| {
-        lose_machines(site)?;
         convert_both_ways(site)?;
         restore(site)?;
-        grow_and_move(site)?;
-        maintain(site)?;
-        remove(site)
+        grow_and_move(site)
     })
+}
+
+#[test]
+fn a_mirror_survives_the_maintenance_of_its_machines() -> Result<()> {
+    with_site(maintain)
 }
 
 fn lose_machines(site: &mut Site<'_>) -> Result<()> {
@@ -145,6 +151,7 @@ fn remove(site: &Site<'_>) -> Result<()> {
     site.wait_released()
 }
 
+/// Sets up the site, runs `test` under load, checks the database and removes the site.
 fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
     let (lan, acknowledged, is_over) = (Lan::new()?, Mutex::default(), AtomicBool::new(false));
     let machines = start_servers(&lan)?;
@@ -172,7 +179,10 @@ fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
                 std::thread::sleep(REQUEST_INTERVAL);
             }
         });
-        let result = site.wait_for_commits().and_then(|()| test(&mut site));
+        let result = site
+            .wait_for_commits()
+            .and_then(|()| test(&mut site))
+            .and_then(|()| remove(&site));
         is_over.store(true, Ordering::Relaxed);
         result
     });
@@ -230,7 +240,7 @@ impl Site<'_> {
         Ok(())
     }
 
-    #[expect(clippy::print_stdout, reason = "progress output for a run of an hour")]
+    #[expect(clippy::print_stdout, reason = "progress output for a long run")]
     fn check(&self, event: &str) -> Result<()> {
         self.roles()
             .and_then(|_| self.check_rows())
