@@ -2,15 +2,16 @@
 PREFIX ?= /usr/local
 # The programs that the demos run: `dev` builds fastest, and `release` is what users install.
 KIND ?= dev
-# The directory of the programs that `install-files` copies.
-PROGRAMS ?= target/dist/release
+# A directory of compiled programs. The demos run them instead of building their own, and `install-files` copies them.
+PROGRAMS ?=
 CARGO ?= $(shell command -v cargo || echo $(HOME)/.cargo/bin/cargo)
 HOST_ARCH := $(if $(filter aarch64,$(shell uname -m)),arm64,amd64)
 # The architecture of `package` and `test-vm`: amd64 or arm64.
 ARCH = $(HOST_ARCH)
+OTHER_ARCH := $(filter-out $(HOST_ARCH),amd64 arm64)
 
 .PHONY: setup demo demo-dev test test-unit test-all test-release test-upgrade test-vm check-clients bench install install-files package
-.PHONY: setup-arch deny advisories fuzz manual
+.PHONY: demo-programs lint test-hosts test-slow parts setup-arch deny advisories fuzz manual
 
 # Installs missing system packages.
 setup:
@@ -30,25 +31,36 @@ ifneq ($(ARCH),$(HOST_ARCH))
 	$(dir $(CARGO))rustup target add $(RUST_TARGET_$(ARCH))
 endif
 
+DEMO_PROGRAMS = $(or $(PROGRAMS),target/dist/$(if $(filter dev,$(KIND)),demo,release))
+
+demo-programs: setup
+	$(if $(PROGRAMS),,$(CARGO) xtask $(if $(filter dev,$(KIND)),build-demo,build))
+	@test -x "$(DEMO_PROGRAMS)/shoal" -a -x "$(DEMO_PROGRAMS)/shoald" || \
+		{ echo "expected shoal and shoald in $(DEMO_PROGRAMS): set PROGRAMS to their directory, or leave it out to build them" >&2; exit 1; }
+
 # Deploys a stack on four hosts on this machine, then kills a worker and the leader.
-demo: setup
-	$(CARGO) xtask build $(if $(filter dev,$(KIND)),--dev)
-	$(CARGO) xtask image
-	PROGRAMS=$(CURDIR)/target/dist/$(KIND) xtask/scripts/demo
+demo: demo-programs
+	$(CARGO) xtask image --demo
+	PROGRAMS="$(DEMO_PROGRAMS)" xtask/scripts/demo
 
 # Deploys a stack on a one-node cluster, then kills the daemon.
-demo-dev: setup
-	$(CARGO) xtask build $(if $(filter dev,$(KIND)),--dev)
+demo-dev: demo-programs
 	$(CARGO) xtask image
-	PROGRAMS=$(CURDIR)/target/dist/$(KIND) xtask/scripts/demo-dev
+	PROGRAMS="$$(realpath "$(DEMO_PROGRAMS)")" xtask/scripts/demo-dev
 
 VM_PACKAGES = qemu-system-$(if $(filter arm64,$(ARCH)),arm,x86) cpio
-TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace pebble knot chromium
 
-# Lints, unit tests, a short simulation and the host tests. Every change must pass it. Needs root.
-test:
-	@xtask/scripts/setup $(TEST_PACKAGES)
-	$(CARGO) xtask ci
+# xtask/src/ci/parts.rs has the parts of these targets. Every change must pass the first three. All but `lint` need root.
+lint test test-hosts test-slow test-release: setup
+	$(CARGO) xtask ci $@
+
+# Everything except for `test-release`.
+test-all: setup
+	$(CARGO) xtask ci lint test test-hosts test-slow
+
+# Runs the parts or targets in PARTS together.
+parts: setup
+	$(CARGO) xtask ci $(PARTS)
 
 # Some unit tests of these crates need root, for example to mount file systems. `make test` runs them.
 ROOT_CRATES = agent-runtime data images manager node overlay-net spawn wireguard
@@ -56,22 +68,6 @@ ROOT_CRATES = agent-runtime data images manager node overlay-net spawn wireguard
 # The unit tests of the other crates, which need no root.
 test-unit:
 	$(CARGO) test --workspace $(ROOT_CRATES:%=--exclude shoal-%) --lib --bins --test planning
-
-# `make test`, plus `deny`, the slow host tests, the soak and a long simulation.
-test-all: deny
-	@xtask/scripts/setup $(TEST_PACKAGES) websocketd openssh-server sudo
-	$(CARGO) xtask ci --all
-
-# What a release needs besides `test-all`: packages, `cargo install`, emulated servers, the clients and the upgrade.
-test-release:
-	@xtask/scripts/setup $(TEST_PACKAGES) systemd qemu-system-x86 mmdebstrap openssh-client
-	$(MAKE) package ARCH=amd64
-	$(CARGO) xtask build --dev
-	$(CARGO) xtask image
-	$(CARGO) xtask hosts --release
-	$(MAKE) test-vm
-	$(MAKE) package test-vm KIND=dev ARCH=$(filter-out $(HOST_ARCH),amd64 arm64)
-	$(MAKE) check-clients test-upgrade
 
 # Type-checks the client for macOS and Windows.
 check-clients: setup
@@ -126,8 +122,9 @@ fuzz: setup
 	done
 
 # Upgrades and downgrades clusters of the last release under load. Builds that release too, so `make test` leaves it out.
+# It checks that the nodes report their commit, which a development build has only on request.
 test-upgrade: setup
-	$(CARGO) xtask upgrade
+	SHOAL_COMMIT=$$(git rev-parse --short=8 HEAD) $(CARGO) xtask upgrade $(MANAGERS:%=--managers %)
 
 # Measures Shoal beside runc, etcd, wireguard-go, restic, rsync and three proxies, and rewrites docs/benchmarks.md.
 bench:
@@ -141,12 +138,13 @@ install: setup
 	@$(MAKE) --no-print-directory install-files
 
 # Installs programs that are already built. shoald looks for its helpers in its own directory and in libexec.
+install-files: BUILT = $(or $(PROGRAMS),target/dist/release)
 install-files:
 	install -d $(addprefix $(DESTDIR)$(PREFIX)/,bin libexec/shoal lib/systemd/system)
-	install $(addprefix $(PROGRAMS)/,shoal shoald) $(DESTDIR)$(PREFIX)/bin/
-	install $(addprefix $(PROGRAMS)/,shoal-shim shoal-spawn shoal-net shoal-docker shoal-data shoal-http) $(DESTDIR)$(PREFIX)/libexec/shoal/
+	install $(addprefix $(BUILT)/,shoal shoald) $(DESTDIR)$(PREFIX)/bin/
+	install $(addprefix $(BUILT)/,shoal-shim shoal-spawn shoal-net shoal-docker shoal-data shoal-http) $(DESTDIR)$(PREFIX)/libexec/shoal/
 	sed 's|/usr/bin/|$(PREFIX)/bin/|' packaging/shoald.service >$(DESTDIR)$(PREFIX)/lib/systemd/system/shoald.service
-	xtask/scripts/install-help $(PROGRAMS) $(DESTDIR)$(PREFIX)/share
+	xtask/scripts/install-help $(BUILT) $(DESTDIR)$(PREFIX)/share
 
 # For other machines: a .deb and a tarball in target/dist, whose programs run with glibc 2.28 and later ones.
 # With `KIND=dev` the programs are unoptimised, which tests the packaging much sooner.

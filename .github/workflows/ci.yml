@@ -18,7 +18,6 @@ concurrency:
 
 env:
   CARGO_INCREMENTAL: "0"
-  CARGO_PROFILE_DEV_DEBUG: "false"
 
 jobs:
   make:
@@ -26,10 +25,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Every change runs `make test` and `make manual`. The slow checks run weekly and on request.
+        # Every change runs the first list. The slow checks run weekly and on request.
         target: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
-          && '["test", "manual"]' || '["test-all", "test-release", "deny advisories", "fuzz"]') }}
+          && '["lint", "demo test", "test-hosts", "manual"]' || '["test-all", "test-release", "deny advisories", "fuzz"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:

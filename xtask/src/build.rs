@@ -47,7 +47,7 @@ pub(crate) const PRODUCT: [&str; 6] = [
 ];
 
 /// The static programs, whose packages have the same names.
-const HELPERS: [&str; 2] = ["shoal-shim", "shoal-spawn"];
+pub(crate) const HELPERS: [&str; 2] = ["shoal-shim", "shoal-spawn"];
 
 pub(crate) const PROGRAMS: [&str; 8] = [
     "shoal",
@@ -80,7 +80,7 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
         notices::write(&dist, arch, &[portable::zig_licence()])?;
         [ordinary, build_static(&HELPERS, arch, helper_profile, None)?]
     } else if args.dev {
-        let dir = build_for_tests()?;
+        let dir = build_for_tests(&PROGRAMS)?;
         [dir.clone(), dir]
     } else {
         [
@@ -101,6 +101,17 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
         install(&from.join(name), &dist.join(name))?;
     }
     Ok(dist)
+}
+
+/// Builds the programs of the demos, which use neither backups nor Docker's API. The tests reuse this build.
+pub(crate) fn demo() -> Result<()> {
+    let is_needed = |name: &&str| !["shoal-data", "shoal-docker"].contains(name);
+    let programs = Vec::from_iter(PROGRAMS.into_iter().filter(is_needed));
+    let (built, dist) = (build_for_tests(&programs)?, root().join("target/dist/demo"));
+    fs::create_dir_all(&dist).with_context(|| format!("cannot make {}", dist.display()))?;
+    programs
+        .iter()
+        .try_for_each(|name| install(&built.join(name), &dist.join(name)))
 }
 
 /// Returns the name of the profile for optimised programs.
@@ -129,9 +140,9 @@ pub(crate) fn build_hello(arch: Arch) -> Result<PathBuf> {
     Ok(build_static(&["hello"], arch, "tiny", Some(no_lto))?.join("hello"))
 }
 
-fn build_for_tests() -> Result<PathBuf> {
+fn build_for_tests(programs: &[&str]) -> Result<PathBuf> {
     let mut command = cargo_for_tests("build");
-    command.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
+    command.args(programs.iter().flat_map(|name| ["--bin", name]));
     run_command(command)?;
     Ok(root().join("target/debug"))
 }

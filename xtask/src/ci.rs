@@ -1,143 +1,129 @@
-//! `cargo xtask ci`: the checks behind `make test` and `make test-all`.
+//! `cargo xtask ci`: runs named parts of the tests, and skips those that are unchanged since they passed.
 //!
-//! The steps run cheapest first. All tests share one development build. The run ends with each step's time, and with the
-//! tests that were skipped.
+//! A failed part does not stop the others. The run ends with each part's time and result.
+
+mod assignment;
+mod executables;
+mod inputs;
+mod jobs;
+mod leaks;
+mod parts;
+mod records;
+mod summary;
 
 use crate::{
-    build::{self, BuildArgs},
     clients,
-    command::{cargo, cargo_for_tests, run as run_command},
-    hosts::{self, HostsArgs},
-    image::{self, ImageArgs},
-    sim, tidy,
+    command::{root, run as run_command},
+    tidy,
 };
 use anyhow::{Context, Result};
 use clap::Args;
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
-
-/// Number of simulator seeds in a normal run. `cargo xtask sim --seeds N` runs more.
-const SHORT_SEEDS: u64 = 40;
-
-const LONG_SEEDS: u64 = 300;
-
-/// The simulator must find each deliberately planted bug within this many seeds. It finds most with the first
-/// seed.
-const PLANTED_BUG_SEEDS: u64 = 2_000;
+use jobs::{Builds, Job};
+use parts::{Pace, Seeds, Work};
+use std::{collections::BTreeSet, process::Command, thread, time::Instant};
+use summary::{Outcome, Summary};
 
 #[derive(Args)]
+#[command(arg_required_else_help = true, after_help = format!("Targets and their parts:\n{}", parts::listing()))]
 pub(crate) struct CiArgs {
-    /// Also run the slow host tests, the soak and a long simulation.
+    /// The parts or targets to run.
+    #[arg(value_name = "PART", required = true)]
+    names: Vec<String>,
+    /// Also run the parts that are unchanged since they passed.
     #[arg(long)]
-    all: bool,
+    force: bool,
 }
-
-/// The steps that have run, with their durations.
-#[derive(Default)]
-struct Steps(Vec<(&'static str, Duration)>);
 
 pub(crate) fn run(args: &CiArgs) -> Result<()> {
-    shoal_tests::take_skipped()?;
-    let mut steps = Steps::default();
-    let result = run_steps(args, &mut steps);
-    print!("\n{}", steps.table());
-    for line in shoal_tests::take_skipped()?.lines() {
-        println!("SKIPPED: {line}");
-    }
-    result
+    let started = Instant::now();
+    let selected = parts::select(&args.names)?;
+    let packages = selected.iter().flat_map(|(target, _)| target.packages);
+    let mut setup = Command::new(root().join("xtask/scripts/setup"));
+    setup.args(BTreeSet::from_iter(packages));
+    run_command(setup)?;
+    let mut builds = Builds::default();
+    let jobs = selected.iter().map(|(_, part)| {
+        builds
+            .prepare(part)
+            .with_context(|| format!("cannot prepare {}", part.name))
+    });
+    let jobs = jobs.collect::<Result<_>>()?;
+    let summary = Summary {
+        preparation: started.elapsed(),
+        outcomes: run_jobs(jobs, args.force)?,
+        total: started.elapsed(),
+    };
+    print!("\n{summary}");
+    summary.result()
 }
 
-fn run_steps(args: &CiArgs, steps: &mut Steps) -> Result<()> {
-    steps.run("conventions, formatting and script lints", lint_sources)?;
-    steps.run("Clippy", clippy)?;
-    let build = BuildArgs {
-        dev: true,
-        ..BuildArgs::default()
-    };
-    let programs = steps.run("compiling the programs and tests", || {
-        let mut tests = cargo_for_tests("test");
-        tests.arg("--no-run");
-        run_command(tests)?;
-        build::run(&build)
+/// Runs the jobs in turn, except that Clippy and the short simulation use the CPU while crowded host tests wait.
+fn run_jobs(mut jobs: Vec<Job>, force: bool) -> Result<Vec<Outcome>> {
+    let mut take =
+        |is_wanted: fn(Work) -> bool| Vec::from_iter(jobs.extract_if(.., |job| is_wanted(job.part.work)));
+    let quick = take(|work| matches!(work, Work::Tidy | Work::Unit(_)));
+    let computing = take(|work| matches!(work, Work::Clippy | Work::Simulation(Seeds::Fixed)));
+    let waiting = take(|work| matches!(work, Work::Hosts(_, Pace::Crowded, _)));
+    let run_all = |jobs: Vec<Job>| Vec::from_iter(jobs.into_iter().map(|job| run_job(job, force)));
+    let mut outcomes = run_all(quick);
+    let must_yield = !waiting.is_empty();
+    let computed = thread::scope(|scope| {
+        let background = scope.spawn(|| {
+            if must_yield {
+                // On Linux this affects the calling thread and the programs that it starts.
+                rustix::process::setpriority_process(None, 19)?;
+            }
+            anyhow::Ok(run_all(computing))
+        });
+        outcomes.extend(run_all(waiting));
+        background.join().ok().context("a part has panicked")?
     })?;
-    steps.run("unit and integration tests", || unit_tests(&programs))?;
-    steps.run("example images", || image::run(&ImageArgs { all: args.all }))?;
-    let simulation = if args.all {
-        long_simulation
-    } else {
-        short_simulation
+    outcomes.extend(computed);
+    outcomes.extend(run_all(jobs));
+    Ok(outcomes)
+}
+
+fn run_job(job: Job, force: bool) -> Outcome {
+    let (part, started) = (job.part.name, Instant::now());
+    let result = records::run_unless_passed(&root(), part, &job.inputs, !force, || {
+        eprintln!("xtask: starting {part}");
+        execute(job.part.work, job.commands)
+    });
+    let outcome = Outcome {
+        part,
+        time: started.elapsed(),
+        result,
     };
-    let hosts = HostsArgs {
-        all: args.all,
-        ..HostsArgs::default()
+    eprint!("xtask: {outcome}");
+    outcome
+}
+
+/// Runs a part's commands and the checks that belong to its kind. Returns the tests that were skipped.
+fn execute(work: Work, commands: Vec<Command>) -> Result<String> {
+    // A failed command does not stop the others, so that one run reports all failures.
+    let run_commands = || {
+        Vec::from_iter(commands.into_iter().map(run_command))
+            .into_iter()
+            .collect::<Result<()>>()
     };
-    steps.run("host tests and simulation", || {
-        hosts::run_beside(&hosts, simulation)
-    })
-}
-
-impl Steps {
-    fn run<T>(&mut self, name: &'static str, step: impl FnOnce() -> Result<T>) -> Result<T> {
-        let started = Instant::now();
-        let result = step().context(name);
-        self.0.push((name, started.elapsed()));
-        result
+    match work {
+        Work::Unit(_) => return skipped_during(run_commands),
+        Work::Hosts(..) => return skipped_during(|| leaks::check(run_commands)),
+        Work::Tidy => {
+            tidy::run()?;
+            run_commands()?;
+            clients::scenarios::lint()?;
+            clients::dashboard::lint()?;
+        }
+        Work::Clippy | Work::Simulation(_) | Work::Make(_) => run_commands()?,
     }
-
-    fn table(&self) -> String {
-        let total = ("total", self.0.iter().map(|(_, time)| *time).sum());
-        let row = |(name, time): &(&str, Duration)| {
-            format!("{:3}:{:02}  {name}\n", time.as_secs() / 60, time.as_secs() % 60)
-        };
-        self.0.iter().chain([&total]).map(row).collect()
-    }
+    Ok(String::new())
 }
 
-fn lint_sources() -> Result<()> {
-    tidy::run()?;
-    run_command(cargo(["fmt", "--all", "--check"]))?;
-    clients::scenarios::lint()?;
-    clients::dashboard::lint()
-}
-
-fn clippy() -> Result<()> {
-    // `--all-targets` leaves out the host tests, which have `test = false`, and overrides `--test`.
-    ["--all-targets", "--test=*"].into_iter().try_for_each(|targets| {
-        let mut clippy = cargo_for_tests("clippy");
-        clippy.args([targets, "--", "--deny", "warnings"]);
-        run_command(clippy)
-    })
-}
-
-/// Runs all tests except for the host tests. Those of the runtime and the network need root, and `programs` with crash
-/// points.
-fn unit_tests(programs: &Path) -> Result<()> {
-    clients::storage_tools().context("restic and seaweedfs")?;
-    let mut tests = cargo_for_tests("test");
-    tests.arg("--no-fail-fast").env("SHOAL_TEST_BINARIES", programs);
-    run_command(tests)
-}
-
-fn short_simulation() -> Result<()> {
-    simulate(1, SHORT_SEEDS, false)
-}
-
-fn long_simulation() -> Result<()> {
-    // Each day has seeds of its own, so the weekly run covers new ones. A failure prints its seed.
-    let day = std::time::UNIX_EPOCH.elapsed()?.as_secs() / (24 * 3600);
-    simulate(day * LONG_SEEDS, LONG_SEEDS, false)?;
-    simulate(1, PLANTED_BUG_SEEDS, true)
-}
-
-fn simulate(start: u64, seeds: u64, planted: bool) -> Result<()> {
-    sim::run(&sim::SimArgs {
-        seeds,
-        start,
-        planted,
-        rest: Vec::new(),
-    })
+fn skipped_during(tests: impl FnOnce() -> Result<()>) -> Result<String> {
+    shoal_tests::take_skipped()?;
+    tests()?;
+    shoal_tests::take_skipped()
 }
 
 #[cfg(test)]
@@ -145,14 +131,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_each_step_and_the_total() {
-        let mut steps = Steps(vec![("build", Duration::from_secs(605))]);
-        assert!(
-            steps
-                .run("tests", || -> Result<()> { anyhow::bail!("failed") })
-                .is_err()
-        );
-        steps.0[1].1 = Duration::from_secs(59);
-        assert_eq!(steps.table(), " 10:05  build\n  0:59  tests\n 11:04  total\n");
+    fn a_failure_of_either_side_fails_the_run() {
+        let run = |programs: [&str; 2]| execute(Work::Clippy, programs.map(Command::new).into());
+        assert!(run(["true", "true"]).is_ok());
+        assert!(run(["false", "true"]).is_err());
+        assert!(run(["true", "false"]).is_err());
     }
 }

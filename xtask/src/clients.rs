@@ -62,16 +62,10 @@ pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
             install_once(&dir, name, "Debian's", |dir| debian(dir, name))?;
         }
     }
-    storage_tools()?;
+    basics()?;
     dashboard::install()?;
     install_once(&dir, "docker-py", &format!("{PACKAGES:?} {TESTS}"), docker_py)?;
     install_once(&dir, "prometheus", "Debian's", |dir| debian(dir, "prometheus"))?;
-    if !is_installed("docker") {
-        // Before Debian 13, the `docker` CLI is part of `docker.io`.
-        install_once(&dir, "docker", "Debian's", |dir| {
-            debian(dir, "docker-cli").or_else(|_| debian(dir, "docker.io"))
-        })?;
-    }
     if is_installed("micromamba") {
         install_once(&dir, "compose", COMPOSE, |dir| conda(dir, COMPOSE))?;
         install_once(&dir, "buildx", BUILDX, |dir| conda(dir, BUILDX))?;
@@ -86,6 +80,17 @@ pub(crate) fn run(args: &ClientsArgs) -> Result<()> {
     install_once(&dir, "compose", COMPOSE_WHEEL, |dir| {
         pip_install(dir, &[COMPOSE_WHEEL])
     })
+}
+
+/// Unpacks the tools of `make test`, for which apt is enough.
+pub(crate) fn basics() -> Result<()> {
+    if !is_installed("docker") {
+        // Before Debian 13, the `docker` CLI is part of `docker.io`.
+        install_once(&clients(), "docker", "Debian's", |dir| {
+            debian(dir, "docker-cli").or_else(|_| debian(dir, "docker.io"))
+        })?;
+    }
+    storage_tools()
 }
 
 /// Unpacks restic, rclone and seaweedfs, each into `target/clients/NAME/bin`.
@@ -124,7 +129,7 @@ fn mark_unavailable(dir: &Path) -> Result<()> {
     Ok(fs::write(dir.join("unavailable"), "")?)
 }
 
-fn is_installed(program: &str) -> bool {
+pub(crate) fn is_installed(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok()
 }
 

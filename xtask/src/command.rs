@@ -4,8 +4,7 @@ use crate::build::TEST_FEATURES;
 use anyhow::{Context, Result, bail};
 use std::{
     ffi::OsStr,
-    fs,
-    io::{self, BufRead, BufReader},
+    fs, io,
     path::PathBuf,
     process::{ChildStdout, Command, ExitStatus, Stdio},
     time::Instant,
@@ -51,13 +50,21 @@ pub(crate) fn cargo_for_tests(subcommand: &str) -> Command {
     cargo([subcommand, "--workspace", "--features", TEST_FEATURES])
 }
 
+/// Returns the command that runs the slow host tests. Further arguments go to the test program.
+pub(crate) fn slow_tests() -> Command {
+    let mut command = cargo_for_tests("test");
+    command.args(["--test", "slow", "--"]);
+    command.env("SHOAL_DIST", root().join("target/dist"));
+    command
+}
+
 /// Runs a command and fails unless it exits with 0.
 pub(crate) fn run(command: Command) -> Result<()> {
     timed(command, Command::status)
 }
 
 /// Like [`run`], but passes the standard output to `read`, which must consume it.
-fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout) -> Result<T>) -> Result<T> {
+pub(crate) fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout) -> Result<T>) -> Result<T> {
     let mut value = None;
     timed(command, |command| {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
@@ -67,28 +74,10 @@ fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout) -> Result
     value.context("the program has no standard output")?
 }
 
-/// Runs `tests`, and runs `background` alongside at the lowest priority. `background` starts at the first
-/// output of the tests, when cargo has released its lock on the target directory.
-pub(crate) fn run_with_background(tests: Command, background: fn() -> Result<()>) -> Result<()> {
-    run_with_output(tests, |output| {
-        let mut output = BufReader::new(output);
-        output.fill_buf()?;
-        let thread = std::thread::spawn(move || {
-            // On Linux this affects the calling thread and the programs that it starts.
-            rustix::process::setpriority_process(None, 19)?;
-            background()
-        });
-        // Copy the output line by line, so that stdout is not locked while the tests are silent.
-        for line in output.split(b'\n') {
-            println!("{}", String::from_utf8_lossy(&line?));
-        }
-        thread.join().ok().context("the background work panicked")?
-    })
-}
-
 fn timed(mut command: Command, run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>) -> Result<()> {
     let words: Vec<_> = std::iter::once(command.get_program())
-        .chain(command.get_args())
+        // Leave out the list of test names, which can fill a screen.
+        .chain(command.get_args().take_while(|word| *word != "--exact"))
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
     let line = words.join(" ");
@@ -117,16 +106,4 @@ fn children_cpu_seconds() -> Result<f64> {
     let ticks = after_name.split_whitespace().skip(13).take(2);
     let ticks: Vec<f64> = ticks.map(str::parse).collect::<Result<_, _>>()?;
     Ok(ticks.iter().sum::<f64>() / TICKS_A_SECOND)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failure_of_either_side_fails_the_run() {
-        assert!(run_with_background(Command::new("echo"), || Ok(())).is_ok());
-        assert!(run_with_background(Command::new("false"), || Ok(())).is_err());
-        assert!(run_with_background(Command::new("echo"), || bail!("failed")).is_err());
-    }
 }

@@ -5,11 +5,13 @@
 
 use crate::{
     build::{self, BuildArgs},
-    command::run as run_command,
-    hosts,
+    command::{run as run_command, slow_tests},
 };
 use anyhow::Result;
 use clap::{Args, value_parser};
+
+/// The module of the slow host tests that has the random operator.
+pub(crate) const EXPLORE_TESTS: &str = "soak::explore::";
 
 #[derive(Args)]
 pub(crate) struct ExploreArgs {
@@ -30,8 +32,8 @@ pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
         ..BuildArgs::default()
     })?;
     let seconds = args.minutes.saturating_mul(60);
-    let mut test = hosts::tests("slow");
-    test.args([hosts::EXPLORE_TESTS, "--nocapture"])
+    let mut test = slow_tests();
+    test.args([EXPLORE_TESTS, "--nocapture"])
         .env("SHOAL_EXPLORE_SEED", args.seed.to_string())
         .env("SHOAL_EXPLORE_SECONDS", seconds.to_string());
     if let Some(script) = &args.script {

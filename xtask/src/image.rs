@@ -33,25 +33,33 @@ pub(crate) struct ImageArgs {
     /// Also build WordPress, MariaDB, etcd and Python, which only the slow tests use.
     #[arg(long)]
     pub(crate) all: bool,
+    /// Build only the web server and Redis, which `make demo` uses.
+    #[arg(long, conflicts_with = "all")]
+    pub(crate) demo: bool,
 }
 
-pub(crate) fn run(args: &ImageArgs) -> Result<()> {
-    demo(Arch::HOST)?;
-    save("web.tar", "shoal-example/web:1", Arch::HOST, web()?)?;
-    save("redis.tar", "shoal-example/redis:1", Arch::HOST, redis()?)?;
-    save(
-        "postgres.tar",
-        "shoal-example/postgres:1",
-        Arch::HOST,
-        postgres::build()?,
-    )?;
+/// Builds the images, and returns the archives of the examples.
+pub(crate) fn run(args: &ImageArgs) -> Result<Vec<PathBuf>> {
+    let mut archives = vec![
+        save("web.tar", "shoal-example/web:1", Arch::HOST, web()?)?,
+        save("redis.tar", "shoal-example/redis:1", Arch::HOST, redis()?)?,
+    ];
+    if !args.demo {
+        archives.push(demo(Arch::HOST)?);
+        archives.push(save(
+            "postgres.tar",
+            "shoal-example/postgres:1",
+            Arch::HOST,
+            postgres::build()?,
+        )?);
+    }
     if args.all {
         applications::save_all()?;
     }
-    Ok(())
+    Ok(archives)
 }
 
-/// Builds only the demo image and returns its archive.
+/// Builds only the image of `make demo-dev`, and returns its archive.
 pub(crate) fn demo(arch: Arch) -> Result<PathBuf> {
     let name = match arch {
         Arch::HOST => "hello.tar".to_owned(),

@@ -16,12 +16,12 @@ mod clients;
 mod command;
 mod explore;
 mod firewalls;
-mod hosts;
 mod image;
 mod sim;
 mod soak;
 mod sysroot;
 mod tidy;
+mod tree;
 mod upgrade;
 mod vm;
 
@@ -34,12 +34,14 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run the lints and tests that every change must pass.
+    /// Run parts of the tests, except those that are unchanged since they passed.
     Ci(ci::CiArgs),
     /// Check file sizes, headers, crate dependencies and paths in documents.
     Tidy,
     /// Build the eight programs into target/dist/KIND.
     Build(build::BuildArgs),
+    /// Build only the unoptimised programs that the demos use, into target/dist/demo.
+    BuildDemo,
     /// Build the example images as `docker save` archives in target/dist.
     Image(image::ImageArgs),
     /// Simulate one cluster per seed.
@@ -48,8 +50,6 @@ enum Task {
     Clients(clients::ClientsArgs),
     /// Unpack ufw, firewalld and Docker's engine for the host tests, without installing them.
     Firewalls,
-    /// Run the tests that need root and a real kernel, and check for leaks.
-    Hosts(hosts::HostsArgs),
     /// Read and write on real hosts while members of the cluster fail.
     Soak(soak::SoakArgs),
     /// Deploy, back up, move and reboot at random on real hosts, and check the result against a model.
@@ -67,11 +67,11 @@ fn main() -> anyhow::Result<()> {
         Task::Ci(args) => ci::run(&args),
         Task::Tidy => tidy::run(),
         Task::Build(args) => build::run(&args).map(|_| ()),
-        Task::Image(args) => image::run(&args),
+        Task::BuildDemo => build::demo(),
+        Task::Image(args) => image::run(&args).map(drop),
         Task::Sim(args) => sim::run(&args),
         Task::Clients(args) => clients::run(&args),
         Task::Firewalls => firewalls::run(),
-        Task::Hosts(args) => hosts::run(&args),
         Task::Soak(args) => soak::run(&args),
         Task::Explore(args) => explore::run(&args),
         Task::Upgrade(args) => upgrade::run(args),

@@ -24,6 +24,11 @@ pub(crate) struct SimArgs {
 }
 
 pub(crate) fn run(args: &SimArgs) -> Result<()> {
+    run_command(command(args)?)
+}
+
+/// Builds the simulator, and returns the command that runs it.
+pub(crate) fn command(args: &SimArgs) -> Result<Command> {
     let mut command = Command::new(build_for_tests()?);
     if args.planted {
         command.arg("--planted");
@@ -34,7 +39,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
         .arg("--start")
         .arg(args.start.to_string());
     command.args(&args.rest).current_dir(root());
-    run_command(command)
+    Ok(command)
 }
 
 fn build_for_tests() -> Result<PathBuf> {

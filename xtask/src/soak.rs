@@ -6,8 +6,8 @@
 
 use crate::{
     build::{self, BuildArgs},
-    command::run as run_command,
-    hosts,
+    command::{run as run_command, slow_tests},
+    explore::EXPLORE_TESTS,
 };
 use anyhow::Result;
 use clap::Args;
@@ -27,8 +27,8 @@ pub(crate) fn run(args: &SoakArgs) -> Result<()> {
         dev: true,
         ..BuildArgs::default()
     })?;
-    let mut test = hosts::tests("slow");
-    test.args(["soak::", "--skip", hosts::EXPLORE_TESTS, "--nocapture"])
+    let mut test = slow_tests();
+    test.args(["soak::", "--skip", EXPLORE_TESTS, "--nocapture"])
         .env("SHOAL_SOAK_SECONDS", args.minutes.saturating_mul(60).to_string())
         .env("SHOAL_SOAK_SEED", args.seed.to_string());
     run_command(test)

@@ -3,7 +3,7 @@
 //! These are file sizes, module headers, the direction and features of dependencies, the programs that the network may
 //! run, and the paths in documents. Each module returns findings with a location and a message.
 
-use crate::command::root;
+use crate::{command::root, tree};
 use anyhow::{Context, Result, bail};
 use cargo_metadata::MetadataCommand;
 use std::{fs, path::Path};
@@ -51,26 +51,15 @@ pub(crate) struct Source {
 
 fn sources() -> Result<Vec<Source>> {
     let mut found = Vec::new();
-    let mut open = vec![root()];
-    while let Some(dir) = open.pop() {
-        for entry in fs::read_dir(&dir)? {
-            let path = entry?.path();
-            let name = path
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned();
-            if path.is_dir() && name != "target" && !name.starts_with('.') {
-                open.push(path);
-            } else if name.ends_with(".rs") {
-                found.push(Source {
-                    path: relative(&path),
-                    text: fs::read_to_string(&path)?,
-                });
-            }
+    for file in tree::files(&root())? {
+        let path = relative(&file);
+        if path.ends_with(".rs") && !path.starts_with('.') {
+            found.push(Source {
+                path,
+                text: fs::read_to_string(file)?,
+            });
         }
     }
-    found.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(found)
 }
 

@@ -1,4 +1,4 @@
-//! The host tests that `make test` runs. They are one program, so that tests of all topics run side by side.
+//! The host tests of `make test` and `make test-hosts`. They are one program, so that tests of all topics run side by side.
 
 mod automation;
 mod backups;

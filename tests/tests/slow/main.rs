@@ -1,5 +1,5 @@
 //! The host tests that take minutes each. `make test-all` runs them, except for `release`.
-//! `make test` runs only `soak::explore`.
+//! `make test` runs `soak` and the tests of promises.
 
 mod applications;
 mod backup_faults;

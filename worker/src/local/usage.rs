@@ -4,9 +4,9 @@
 
 mod history;
 
-use crate::session::board::Board;
 use crate::network::RoutedServices;
 use crate::network::proxy::ProxyMetrics;
+use crate::session::board::Board;
 use history::{UsageHistory, UsageSample};
 use shoal_agent_runtime::{ContainerId, Runtime};
 use shoal_api::{usage::FINE, v1};

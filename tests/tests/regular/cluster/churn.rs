@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Default duration, as in `make test`. Use ten minutes for a manual run.
+/// Default duration, as in `make test-hosts`. Use ten minutes for a manual run.
 const SECONDS: u64 = 10;
 
 const SERVICES: [&str; 3] = ["red", "green", "blue"];

@@ -7,16 +7,16 @@
 use super::containers::ContainerInfo;
 use super::journal::AwaitedStatus;
 use super::{Attributes, ExecEvents, NodeEvents, State, attributes, event};
-use crate::tasks::assignment::AssignedTask;
 use crate::clock;
-use crate::tasks::health::HealthStatus;
 use crate::network::NetworkHub;
+use crate::tasks::assignment::AssignedTask;
+use crate::tasks::health::HealthStatus;
 use crate::tasks::task::{ExistingContainer, Input, Origin, Step};
 use crate::tasks::translate;
 use shoal_agent_runtime::{ContainerId, Exit, Mount, MountKind, Signal};
-use shoal_core::plan::dispatcher::TableNetwork;
-use shoal_core::model::{AWAITS_CLIENT, NetworkDriver, NetworkMode, WallTime};
 use shoal_core::model::task_labels::TaskOrigin;
+use shoal_core::model::{AWAITS_CLIENT, NetworkDriver, NetworkMode, WallTime};
+use shoal_core::plan::dispatcher::TableNetwork;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 

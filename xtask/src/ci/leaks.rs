@@ -1,21 +1,14 @@
-//! `cargo xtask hosts`: runs the tests on real hosts and checks the machine for leaks.
+//! Checks the machine for resources that host tests have left behind.
 //!
 //! Each test checks only for leaks of its own nodes. This check compares the mounts, cgroups, network links,
 //! processes and system directories of the whole machine before and after the run.
 
-use crate::{
-    clients,
-    command::{cargo_for_tests, root, run as run_command, run_with_background},
-    firewalls,
-};
 use anyhow::{Context, Result, bail};
-use clap::Args;
 use std::{
     collections::BTreeSet,
     fs,
     path::Path,
     process::Command,
-    thread::available_parallelism,
     time::{Duration, Instant},
 };
 
@@ -25,51 +18,10 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shoal creates no cgroup below this depth.
 const CGROUP_DEPTH: usize = 6;
 
-/// Number of tests that run at a time for each core. They mostly wait for timeouts and for other processes.
-const TESTS_PER_CORE: usize = 2;
-
-/// Tests of the regular program that only `--all` runs, because they share its helpers. These are name filters.
-const SLOW_TESTS: [&str; 2] = ["browser_and_grpc::", "overlay::firewalls::"];
-
-/// Tests of the regular program that flood a host or check a short time limit. They run last, one for each core.
-const TIMED_TESTS: [&str; 5] = [
-    "network::absence::",
-    "network::bad::conntrack_flood",
-    "network::heal::",
-    "network::lifecycle::",
-    "network::names::",
-];
-
-/// The module of the slow program that only `--release` runs.
-const RELEASE_TESTS: &str = "release::";
-
-/// The module of the slow program that has the random operator. It also runs without `--all`.
-pub(crate) const EXPLORE_TESTS: &str = "soak::explore::";
-
-#[derive(Args, Default)]
-pub(crate) struct HostsArgs {
-    /// Also run the slow tests and the soak.
-    #[arg(long)]
-    pub(crate) all: bool,
-    /// Run only the tests of the packages and of `cargo install`.
-    #[arg(long, conflicts_with = "all")]
-    pub(crate) release: bool,
-}
-
-pub(crate) fn run(args: &HostsArgs) -> Result<()> {
-    run_beside(args, || Ok(()))
-}
-
-/// Runs the host tests, with `background` alongside at low priority to use the CPU while the tests wait.
-pub(crate) fn run_beside(args: &HostsArgs, background: fn() -> Result<()>) -> Result<()> {
-    clients::run(&clients::ClientsArgs { all: args.all })?;
-    firewalls::run()?;
+/// Runs `tests`, and fails if they leave anything behind.
+pub(super) fn check(tests: impl FnOnce() -> Result<()>) -> Result<()> {
     let before = Inventory::take()?;
-    let mut passes = passes(args)?.into_iter();
-    // A failed pass does not stop the others, so that one run reports all failures.
-    let mut results = Vec::from_iter(passes.next().map(|first| run_with_background(first, background)));
-    results.extend(passes.map(run_command));
-    results.into_iter().collect::<Result<()>>()?;
+    tests()?;
     let deadline = Instant::now() + CLEANUP_TIMEOUT;
     loop {
         let left = Inventory::take()?.added_since(&before);
@@ -81,44 +33,6 @@ pub(crate) fn run_beside(args: &HostsArgs, background: fn() -> Result<()>) -> Re
         }
         std::thread::yield_now();
     }
-}
-
-/// Returns the command that runs the test program `regular` or `slow`. Further arguments go to that program.
-pub(crate) fn tests(program: &str) -> Command {
-    let mut command = cargo_for_tests("test");
-    command.args(["--test", program, "--"]);
-    command.env("SHOAL_DIST", root().join("target/dist"));
-    command
-}
-
-/// Returns the commands that together run the selected tests.
-fn passes(args: &HostsArgs) -> Result<Vec<Command>> {
-    let pass = |program, only: &[&str], except: &[&str]| {
-        let mut command = tests(program);
-        command
-            .args(only)
-            .args(except.iter().flat_map(|name| ["--skip", name]));
-        command
-    };
-    if args.release {
-        // One test's emulated machines keep all cores busy.
-        return Ok(vec![pass("slow", &[RELEASE_TESTS, "--test-threads=1"], &[])]);
-    }
-    let mut crowded = pass("regular", &[], &[&TIMED_TESTS[..], &SLOW_TESTS].concat());
-    crowded.arg(format!(
-        "--test-threads={}",
-        available_parallelism()?.get() * TESTS_PER_CORE
-    ));
-    let mut passes = vec![crowded, pass("regular", &TIMED_TESTS, &[])];
-    if args.all {
-        passes.extend([
-            pass("regular", &SLOW_TESTS, &[]),
-            pass("slow", &[], &[RELEASE_TESTS]),
-        ]);
-    } else {
-        passes.push(pass("slow", &[EXPLORE_TESTS], &[]));
-    }
-    Ok(passes)
 }
 
 /// The resources of this machine that a test could leak.
