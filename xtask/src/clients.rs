@@ -93,7 +93,8 @@ pub(crate) fn basics() -> Result<()> {
     storage_tools()
 }
 
-/// Unpacks restic, rclone and seaweedfs, each into `target/clients/NAME/bin`.
+/// Unpacks restic, rclone and seaweedfs, each into `target/clients/NAME/bin`. `recent-restic` only records
+/// whether restic is the pinned version, since Debian's can be much older.
 pub(crate) fn storage_tools() -> Result<()> {
     let dir = clients();
     if is_installed("micromamba") {
@@ -103,8 +104,9 @@ pub(crate) fn storage_tools() -> Result<()> {
                 Ok(symlink("conda/bin", dir.join("bin"))?)
             })?;
         }
-        return Ok(());
+        return install_once(&dir, "recent-restic", RESTIC, |_| Ok(()));
     }
+    install_once(&dir, "recent-restic", "none", mark_unavailable)?;
     eprintln!("xtask: micromamba was not found: backups to S3 are not tested");
     for name in ["restic", "rclone"] {
         install_once(&dir, name, "Debian's", |dir| {
