@@ -78,7 +78,7 @@ pub use s3::S3Server;
 pub use scheduled_job::ScheduledJob;
 pub use servers::{install_cluster, mirror_roles, start_servers, trial_package};
 pub use service::{SLEEP, is_running, json_lines, text};
-pub use skip::{skips_without, take_skipped};
+pub use skip::{skip_without_peer, skips_without, take_skipped};
 pub use smooth::start_smooth;
 pub use terminal::InteractiveShell;
 pub use wait::{until, until_precise};

@@ -16,6 +16,16 @@ pub fn skips_without(tool: &str) -> Result<bool> {
         return Ok(false);
     }
     let is_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
+    announce(tool, is_ci)?;
+    Ok(true)
+}
+
+/// Prints and records that the calling test is skipped for lack of a peer, which even CI does not have.
+pub fn skip_without_peer(peer: &str) -> Result<()> {
+    announce(peer, false)
+}
+
+fn announce(tool: &str, is_ci: bool) -> Result<()> {
     let line = record(
         &log_path(),
         thread::current().name().unwrap_or("a test"),
@@ -24,7 +34,7 @@ pub fn skips_without(tool: &str) -> Result<bool> {
     )?;
     // Unlike `eprintln!`, this is not captured by the harness.
     io::stderr().write_all(format!("SKIPPED: {line}").as_bytes())?;
-    Ok(true)
+    Ok(())
 }
 
 /// Returns the skips that were recorded since the last call, one for each line.

@@ -16,11 +16,17 @@ use crate::{
     command::{root, run as run_command},
     tidy,
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use clap::Args;
 use jobs::{Builds, Job};
-use parts::{Pace, Seeds, Work};
-use std::{collections::BTreeSet, process::Command, thread, time::Instant};
+use parts::{Pace, Part, Seeds, Work};
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
 use summary::{Outcome, Summary};
 
 #[derive(Args)]
@@ -37,24 +43,51 @@ pub(crate) struct CiArgs {
 pub(crate) fn run(args: &CiArgs) -> Result<()> {
     let started = Instant::now();
     let selected = parts::select(&args.names)?;
+    let _lock = lock()?;
     let packages = selected.iter().flat_map(|(target, _)| target.packages);
     let mut setup = Command::new(root().join("xtask/scripts/setup"));
     setup.args(BTreeSet::from_iter(packages));
     run_command(setup)?;
-    let mut builds = Builds::default();
-    let jobs = selected.iter().map(|(_, part)| {
-        builds
-            .prepare(part)
-            .with_context(|| format!("cannot prepare {}", part.name))
-    });
-    let jobs = jobs.collect::<Result<_>>()?;
+    let (jobs, unprepared) = prepare(selected.iter().map(|(_, part)| *part));
+    let preparation = started.elapsed();
+    let mut outcomes = run_jobs(jobs, args.force)?;
+    outcomes.extend(unprepared);
     let summary = Summary {
-        preparation: started.elapsed(),
-        outcomes: run_jobs(jobs, args.force)?,
+        preparation,
+        outcomes,
         total: started.elapsed(),
     };
     print!("\n{summary}");
     summary.result()
+}
+
+/// Excludes other runs in this tree until the file is closed. They would replace the programs and images under the tests.
+fn lock() -> Result<File> {
+    let file = File::create(root().join("target/ci.lock")).context("cannot create target/ci.lock")?;
+    file.try_lock()
+        .context("another run of the tests uses this tree: wait until it has ended")?;
+    Ok(file)
+}
+
+/// Prepares the parts up to the first error, which later parts would mostly repeat. Returns the others as failures.
+fn prepare(parts: impl Iterator<Item = &'static Part>) -> (Vec<Job>, Vec<Outcome>) {
+    let (mut builds, mut jobs, mut failures) = (Builds::default(), Vec::new(), Vec::new());
+    for part in parts {
+        let job = if failures.is_empty() {
+            builds.prepare(part).context("cannot prepare it")
+        } else {
+            Err(anyhow!("not run"))
+        };
+        match job {
+            Ok(job) => jobs.push(job),
+            Err(error) => failures.push(Outcome {
+                part: part.name,
+                time: Duration::ZERO,
+                result: Err(error),
+            }),
+        }
+    }
+    (jobs, failures)
 }
 
 /// Runs the jobs in turn, except that Clippy and the short simulation use the CPU while crowded host tests wait.

@@ -38,7 +38,7 @@ pub(crate) struct ImageArgs {
     pub(crate) demo: bool,
 }
 
-/// Builds the images, and returns the archives of the examples.
+/// Builds the images, and returns their archives.
 pub(crate) fn run(args: &ImageArgs) -> Result<Vec<PathBuf>> {
     let mut archives = vec![
         save("web.tar", "shoal-example/web:1", Arch::HOST, web()?)?,
@@ -54,7 +54,7 @@ pub(crate) fn run(args: &ImageArgs) -> Result<Vec<PathBuf>> {
         )?);
     }
     if args.all {
-        applications::save_all()?;
+        archives.extend(applications::save_all()?);
     }
     Ok(archives)
 }

@@ -29,7 +29,7 @@ const DAILY_SEEDS: u64 = 300;
 /// The simulator must find each planted bug within this many seeds. It finds most with the first seed.
 const PLANTED_BUG_SEEDS: u64 = 2_000;
 
-/// The prefixes of the environment variables that change what tests check.
+/// The prefixes of the environment variables that affect the tests.
 const VARIABLES: [&str; 5] = ["CI=", "PROPTEST_", "RUST_TEST_", "RUSTFLAGS=", "SHOAL_"];
 
 /// A part that is ready to run.
@@ -198,7 +198,8 @@ fn simulation(seeds: Seeds) -> Result<Command> {
 
 fn make(args: &str) -> Command {
     let mut command = cargo_like("make");
-    command.args(args.split(' '));
+    // The options and variables of a calling `make` would change the part's meaning.
+    command.args(args.split(' ')).env_remove("MAKEFLAGS");
     command
 }
 

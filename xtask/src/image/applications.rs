@@ -7,6 +7,7 @@ use super::{archive::Layer, save};
 use crate::{arch::Arch, sysroot::Sysroot};
 use anyhow::Result;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 
 mod contents;
 
@@ -39,16 +40,18 @@ const APACHE_MODULES: [&str; 5] = ["mpm_prefork", "authz_core", "alias", "dir", 
 const PHP_EXTENSIONS: [&str; 4] = ["ctype", "iconv", "mysqlnd", "mysqli"];
 
 /// Writes the four archives.
-pub(super) fn save_all() -> Result<()> {
+pub(super) fn save_all() -> Result<[PathBuf; 4]> {
     let sysroot = Sysroot::fetch("applications", Arch::HOST, &PACKAGES)?;
     let save_as = |name: &str, image| {
         let reference = format!("shoal-example/{name}:1");
-        save(&format!("{name}.tar"), &reference, Arch::HOST, image).map(drop)
+        save(&format!("{name}.tar"), &reference, Arch::HOST, image)
     };
-    save_as("wordpress", wordpress(&sysroot)?)?;
-    save_as("mariadb", mariadb(&sysroot)?)?;
-    save_as("etcd", etcd(&sysroot)?)?;
-    save_as("python", python(&sysroot)?)
+    Ok([
+        save_as("wordpress", wordpress(&sysroot)?)?,
+        save_as("mariadb", mariadb(&sysroot)?)?,
+        save_as("etcd", etcd(&sysroot)?)?,
+        save_as("python", python(&sysroot)?)?,
+    ])
 }
 
 /// Builds WordPress with Apache and PHP. It reads its settings from `/etc/wordpress/config-default.php`.
