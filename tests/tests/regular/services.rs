@@ -350,8 +350,11 @@ fn exec_carries_input_output_exit_code_and_user() -> Result<()> {
         .stdin(std::process::Stdio::piped())
         .stdout(std::process::Stdio::piped())
         .spawn()?;
-    Write::write_all(&mut child.stdin.take().context("no stdin")?, &[b'x'; 300_000])?;
+    // The input exceeds the pipes' buffers, so the output must be read while it is written.
+    let mut input = child.stdin.take().context("no stdin")?;
+    let writer = std::thread::spawn(move || input.write_all(&[b'x'; 300_000]));
     let echoed = child.wait_with_output()?;
+    writer.join().ok().context("the writer has panicked")??;
     ensure!(
         echoed.stdout.len() == 300_000,
         "{} bytes came back",
