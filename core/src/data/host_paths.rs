@@ -4,7 +4,14 @@
 //! path asks the leader before it creates the directory or rejects the task. The leader has the other nodes
 //! report that path, and [`misplaced`] then decides whether the task should move.
 
-use crate::{model::{constraint::{self, Constraint}, ContainerSpec, HostPath, MountSource, Node, NodeId, NodeState, Service, Task, TaskState}, store::{StoreView}, data::{volumes}};
+use crate::{
+    data::volumes,
+    model::{
+        ContainerSpec, HostPath, MountSource, Node, NodeId, NodeState, Service, Task, TaskState,
+        constraint::{self, Constraint},
+    },
+    store::StoreView,
+};
 use std::{path::Path, sync::Arc};
 
 /// Returns the source of each bind mount and whether it may be created.

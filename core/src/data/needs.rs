@@ -3,7 +3,15 @@
 //! Every prune, removal, garbage collection and cluster backup starts from [`of`], and so does the replication of
 //! images that no registry has.
 
-use crate::{model::{constraint, Availability, MountSource, Node, NodeId, NodeState, Revision, Role, Service, ServiceId, Slot, TaskSpec, container_id, is_anonymous_volume_of, templates}, plan::{reaper}, store::{StoreView}, data::{volumes::{self, identity}}};
+use crate::{
+    data::volumes::{self, identity},
+    model::{
+        Availability, MountSource, Node, NodeId, NodeState, Revision, Role, Service, ServiceId, Slot,
+        TaskSpec, constraint, container_id, is_anonymous_volume_of, templates,
+    },
+    plan::reaper,
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

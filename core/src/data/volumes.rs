@@ -22,7 +22,16 @@ pub mod writers;
 
 pub(crate) use sharing::sharers;
 
-use crate::{model::{constraint, ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState, PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, templates}, plan::{draft::Draft, orchestrator::tasks::slot_tasks}, data::{host_paths}, store::{StoreView, format}};
+use crate::{
+    data::host_paths,
+    model::{
+        ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState,
+        PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, constraint,
+        templates,
+    },
+    plan::{draft::Draft, orchestrator::tasks::slot_tasks},
+    store::{StoreView, format},
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The highest replica number whose node is recorded. The records are part of the service object, so every

@@ -3,7 +3,11 @@
 //! Derived on demand from the container's latest tasks; nothing here is stored. Called by the I/O layer to
 //! serve reads.
 
-use crate::{model::{OUT_OF_MEMORY, RestartCondition, Service, Task, TaskState, TaskStatus, WallTime}, plan::{orchestrator::standalone}, store::{StoreView}};
+use crate::{
+    model::{OUT_OF_MEMORY, RestartCondition, Service, Task, TaskState, TaskStatus, WallTime},
+    plan::orchestrator::standalone,
+    store::StoreView,
+};
 use std::{sync::Arc, time::Duration};
 
 /// Where a container is in its life.

@@ -10,7 +10,14 @@ mod host;
 #[cfg(test)]
 mod tests;
 
-use crate::{model::{ContainerSpec, Labels, MountSource, Node, NodeId, PayloadContent, PayloadKind, PayloadUse, STACK_IMAGE_LABEL, STACK_LABEL, Service, ServiceId, ServiceSpec, Slot, Task, TaskSpec}, request::{rejection::FieldError, validate::MAX_CONFIG_BYTES}, store::{StoreView}};
+use crate::{
+    model::{
+        ContainerSpec, Labels, MountSource, Node, NodeId, PayloadContent, PayloadKind, PayloadUse,
+        STACK_IMAGE_LABEL, STACK_LABEL, Service, ServiceId, ServiceSpec, Slot, Task, TaskSpec,
+    },
+    request::{rejection::FieldError, validate::MAX_CONFIG_BYTES},
+    store::StoreView,
+};
 use check::TaskTypes;
 use fields::TextField;
 use host::TaskHost;

@@ -7,7 +7,12 @@ mod meter;
 
 pub use meter::{LoadQuery, LoadSample, load_queries};
 
-use crate::{plan::{canary, orchestrator::slot::is_updating, scheduler::filter::cores}, model::{AutoscaleSpec, CpuNanos, NodeId, Service, ServiceId, Timestamp}, request::{AutomationChange}, store::{StoreView}};
+use crate::{
+    model::{AutoscaleSpec, CpuNanos, NodeId, Service, ServiceId, Timestamp},
+    plan::{canary, orchestrator::slot::is_updating, scheduler::filter::cores},
+    request::AutomationChange,
+    store::StoreView,
+};
 use meter::{Load, LoadMeter, RATE_SCALE, counts_requests};
 use std::{
     collections::{BTreeMap, VecDeque},

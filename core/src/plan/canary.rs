@@ -3,10 +3,17 @@
 //! They have slots of their own, which exist until the update ends. Until the promotion, all other slots are
 //! restarted, moved and added with the previous revision.
 
-use crate::{plan::{dispatcher::TableCanary, draft::Draft, orchestrator::{
-        replicated,
-        tasks::{InheritedState, create, is_live, slot_tasks},
-    }}, model::{CANARY_SLOT_BASE, CanaryStatus, Service, Slot, TaskState, Timestamp, UpdateState}};
+use crate::{
+    model::{CANARY_SLOT_BASE, CanaryStatus, Service, Slot, TaskState, Timestamp, UpdateState},
+    plan::{
+        dispatcher::TableCanary,
+        draft::Draft,
+        orchestrator::{
+            replicated,
+            tasks::{InheritedState, create, is_live, slot_tasks},
+        },
+    },
+};
 use std::collections::BTreeSet;
 
 /// Fewer requests count as this many, so that a single early error fails no canary.

@@ -7,10 +7,17 @@
 
 pub(crate) mod recovery;
 
-use crate::{model::{Mode, Removal, Service, ServiceId, Slot, StartCondition, Task, TaskState, Timestamp}, plan::{orchestrator::{
-        global,
-        tasks::{is_live, is_stopped},
-    }, restart}, store::{StoreView}};
+use crate::{
+    model::{Mode, Removal, Service, ServiceId, Slot, StartCondition, Task, TaskState, Timestamp},
+    plan::{
+        orchestrator::{
+            global,
+            tasks::{is_live, is_stopped},
+        },
+        restart,
+    },
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -4,10 +4,18 @@
 //! orchestrator has just created. Multiple changes to one object are merged. The draft makes no decisions
 //! itself.
 
-use crate::{plan::{allocator::{
+use crate::{
+    model::{
+        Attachment, IdGen, Network, NetworkId, Node, ResolvedNetworkUse, Service, Task, TaskId, Timestamp,
+        WallTime,
+    },
+    plan::allocator::{
         AddressAllocator, AddressesExhausted, GROWTH_RETRY_INTERVAL, PendingServices, RequestedPorts,
         TableProgress, reserved,
-    }}, model::{Attachment, IdGen, Network, NetworkId, Node, ResolvedNetworkUse, Service, Task, TaskId, Timestamp, WallTime}, request::{endpoint::AllocationContext}, store::{Change, Object, ObjectKey, StoreView, format, held_by_task}};
+    },
+    request::endpoint::AllocationContext,
+    store::{Change, Object, ObjectKey, StoreView, format, held_by_task},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// A task before and after a change. `old` is `None` on creation, `new` on deletion.

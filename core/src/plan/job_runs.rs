@@ -3,10 +3,21 @@
 //! One change of the service both starts a run and marks its time as handled, so a new leader cannot repeat or miss
 //! it. The job orchestrator then creates the run's tasks.
 
-use crate::{model::{calendar::{Calendar, format_utc}, JobRun, JobSchedule, JobStatus, Overlap, RunState, Service, SkippedRun, TaskState, Timestamp, WallTime}, plan::{draft::Draft, orchestrator::{
-        job::{JobSlots, current_run_tasks, in_current_run},
-        tasks::{TaskNode, task_node},
-    }}, store::{StoreView}};
+use crate::{
+    model::{
+        JobRun, JobSchedule, JobStatus, Overlap, RunState, Service, SkippedRun, TaskState, Timestamp,
+        WallTime,
+        calendar::{Calendar, format_utc},
+    },
+    plan::{
+        draft::Draft,
+        orchestrator::{
+            job::{JobSlots, current_run_tasks, in_current_run},
+            tasks::{TaskNode, task_node},
+        },
+    },
+    store::StoreView,
+};
 use std::{collections::BTreeSet, time::Duration};
 
 /// The number of runs that keep their record and their logs.

@@ -3,7 +3,18 @@
 //! Nodes report conditions at once. The leader avoids a node once a condition has lasted, provided that a healthy node
 //! could take over. A node that relapses must stay healthy for longer each time, so that it does not keep attracting tasks.
 
-use crate::{model::{constraint, MountSource, Node, NodeCondition, NodeId, NodeState, Service, Task, TaskState, Timestamp}, plan::{draft::Draft, liveness::GRACE_PERIODS, orchestrator::{drain, sharing, tasks::is_live}}, store::{StoreView, format}, data::{volumes}};
+use crate::{
+    data::volumes,
+    model::{
+        MountSource, Node, NodeCondition, NodeId, NodeState, Service, Task, TaskState, Timestamp, constraint,
+    },
+    plan::{
+        draft::Draft,
+        liveness::GRACE_PERIODS,
+        orchestrator::{drain, sharing, tasks::is_live},
+    },
+    store::{StoreView, format},
+};
 use std::{collections::BTreeMap, time::Duration};
 
 /// How long a condition must last, and how long a node must be healthy after its first one.

@@ -16,7 +16,22 @@ mod sessions;
 
 pub use sessions::{PlannerInput, PlannerInputError};
 
-use crate::{plan::{allocator::{AddressAllocator, TableProgress}, dependencies, draft::Draft, job_runs, liveness::{GRACE_PERIODS, Liveness, heartbeat_period}, node_health::NodeHealth, orchestrator::{census::Census, drain, job, replicated, slot, slot::SlotState, standalone}, reaper, rebalancer, scheduler::Scheduler, updater}, model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime}, store::{Change, Event, StoreView}};
+use crate::{
+    model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
+    plan::{
+        allocator::{AddressAllocator, TableProgress},
+        dependencies,
+        draft::Draft,
+        job_runs,
+        liveness::{GRACE_PERIODS, Liveness, heartbeat_period},
+        node_health::NodeHealth,
+        orchestrator::{census::Census, drain, job, replicated, slot, slot::SlotState, standalone},
+        reaper, rebalancer,
+        scheduler::Scheduler,
+        updater,
+    },
+    store::{Change, Event, StoreView},
+};
 use applied_tables::AppliedTables;
 use dirty::{DirtySet, Timer};
 use moved_managers::MovedManagers;

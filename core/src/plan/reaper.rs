@@ -4,7 +4,19 @@
 //!
 //! The planner calls it per slot and per service. It never stops a task that should run.
 
-use crate::{model::{containers, DesiredState, Mode, NODE_DISK_BROKEN, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, RevisionKey, Service, ServiceId, Slot, Task, TaskState, Timestamp, WaitCode}, plan::{draft::Draft, orchestrator::tasks::{TaskNode, is_live, slot_tasks, stop, task_node}, waiting}, store::{ObjectKey, StoreView}};
+use crate::{
+    model::{
+        DesiredState, Mode, NODE_DISK_BROKEN, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END,
+        RestartCondition, RevisionKey, Service, ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
+        containers,
+    },
+    plan::{
+        draft::Draft,
+        orchestrator::tasks::{TaskNode, is_live, slot_tasks, stop, task_node},
+        waiting,
+    },
+    store::{ObjectKey, StoreView},
+};
 use std::time::Duration;
 
 /// How long a node must be down before its tasks are orphaned, as in Swarm.

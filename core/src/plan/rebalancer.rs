@@ -5,11 +5,24 @@
 
 mod moves;
 
-use crate::{plan::{draft::Draft, orchestrator::{
-        drain::{self, DrainSlots},
-        slot,
-        tasks::{create, is_live, is_stopping, slot_tasks, stop},
-    }, updater}, model::{DesiredState, NodeId, RebalanceStatus, ReplicaMove, RunState, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateState}, request::{rejection::{Rejection, RejectionCode}}, store::{StoreView}, data::{volumes}};
+use crate::{
+    data::volumes,
+    model::{
+        DesiredState, NodeId, RebalanceStatus, ReplicaMove, RunState, Service, Slot, Task, TaskId, TaskState,
+        Timestamp, UpdateState,
+    },
+    plan::{
+        draft::Draft,
+        orchestrator::{
+            drain::{self, DrainSlots},
+            slot,
+            tasks::{create, is_live, is_stopping, slot_tasks, stop},
+        },
+        updater,
+    },
+    request::rejection::{Rejection, RejectionCode},
+    store::StoreView,
+};
 use moves::Moves;
 use std::time::Duration;
 

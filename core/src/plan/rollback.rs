@@ -4,7 +4,23 @@
 //! Called for user requests, and by the updater when an update fails. Addresses that are still needed are
 //! kept, and the others are quarantined.
 
-use crate::{plan::{dependencies, orchestrator::tasks::{has_unschedulable_node, is_live}, restart}, model::{FailureAction, PayloadKey, RestartCondition, Revision, RevisionKey, Service, Task, TaskState, UpdateState, UpdateStatus}, request::{rejection::{Rejection, RejectionCode}, endpoint::{AllocationContext, build_resolved}}, routing::{routes}, store::{StoreView}};
+use crate::{
+    model::{
+        FailureAction, PayloadKey, RestartCondition, Revision, RevisionKey, Service, Task, TaskState,
+        UpdateState, UpdateStatus,
+    },
+    plan::{
+        dependencies,
+        orchestrator::tasks::{has_unschedulable_node, is_live},
+        restart,
+    },
+    request::{
+        endpoint::{AllocationContext, build_resolved},
+        rejection::{Rejection, RejectionCode},
+    },
+    routing::routes,
+    store::StoreView,
+};
 use std::collections::BTreeSet;
 
 /// Returns the rollback target for an update that starts now: the current revision if it has run

@@ -19,10 +19,21 @@ pub(crate) use filter::Rejections;
 pub(crate) use rank::label_value;
 pub(crate) use requirements::Requirements;
 
-use crate::{plan::{draft::Draft, orchestrator::{
-        sharing::awaits_shared_container,
-        tasks::{is_live, lacks_address},
-    }, waiting}, model::{GenericResources, NodeId, RevisionKey, Service, ServiceId, Slot, Task, TaskId, TaskState, Timestamp, WaitCode}, store::{StoreView}};
+use crate::{
+    model::{
+        GenericResources, NodeId, RevisionKey, Service, ServiceId, Slot, Task, TaskId, TaskState, Timestamp,
+        WaitCode,
+    },
+    plan::{
+        draft::Draft,
+        orchestrator::{
+            sharing::awaits_shared_container,
+            tasks::{is_live, lacks_address},
+        },
+        waiting,
+    },
+    store::StoreView,
+};
 use affinity::AffinityRules;
 use rank::NodeSelector;
 use std::{

@@ -9,11 +9,24 @@ mod stage;
 
 pub(crate) use progress::UpdateProgress;
 
-use crate::{plan::{canary, dependencies, draft::Draft, orchestrator::{
-        sharing,
-        slot::{current_task, has_failed, is_desired, is_updating},
-        tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
-    }, rollback}, model::{Availability, DesiredState, FailureAction, Service, Slot, TaskId, TaskState, Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus}, request::{second_writers}, store::{StoreView}};
+use crate::{
+    model::{
+        Availability, DesiredState, FailureAction, Service, Slot, TaskId, TaskState, Timestamp, UpdateConfig,
+        UpdateOrder, UpdateState, UpdateStatus,
+    },
+    plan::{
+        canary, dependencies,
+        draft::Draft,
+        orchestrator::{
+            sharing,
+            slot::{current_task, has_failed, is_desired, is_updating},
+            tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
+        },
+        rollback,
+    },
+    request::second_writers,
+    store::StoreView,
+};
 
 /// How often an update checks the sidecars that it waits for. Their changes do not wake it.
 const SIDECAR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);

@@ -5,7 +5,11 @@
 //! adds an engine label to each upgraded node's description. A node that goes back replaces that description, and
 //! with it the label.
 
-use crate::{model::{Node, NodeDescription, NodeState, ServiceSpec, Timestamp}, request::{rejection::{Rejection, RejectionCode}}, store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView, format}};
+use crate::{
+    model::{Node, NodeDescription, NodeState, ServiceSpec, Timestamp},
+    request::rejection::{Rejection, RejectionCode},
+    store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView, format},
+};
 use std::time::Duration;
 
 /// How long all nodes must have run this release before the upgrade is finalised without a request.

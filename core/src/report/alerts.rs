@@ -3,7 +3,10 @@
 //! The store records what each receiver knows, so a new leader repeats nothing. Only the times for which problems have lasted
 //! are in the leader's memory.
 
-use crate::{model::{Timestamp}, report::{problems::{Problem, Subject, redact}}};
+use crate::{
+    model::Timestamp,
+    report::problems::{Problem, Subject, redact},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

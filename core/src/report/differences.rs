@@ -6,7 +6,15 @@ pub(crate) mod settings;
 
 pub use settings::between_policies;
 
-use crate::{model::{container_fields, AutomationSpec, ContainerSpec, HttpRoute, Mode, PayloadKind, Revision, RoutingSpec, ServiceSpec, StackRevision, TaskSpec}, request::{StackAction}, routing::{routes}, store::{StoreView}};
+use crate::{
+    model::{
+        AutomationSpec, ContainerSpec, HttpRoute, Mode, PayloadKind, Revision, RoutingSpec, ServiceSpec,
+        StackRevision, TaskSpec, container_fields,
+    },
+    request::StackAction,
+    routing::routes,
+    store::StoreView,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reported when the content of a service's secrets or configs differs.

@@ -7,12 +7,24 @@ mod automation;
 
 pub use automation::automation;
 
-use crate::{plan::{allocator::AddressAllocator, canary, dependencies, orchestrator::{
-        drain,
-        job::{in_current_run, is_between_runs},
-        slot::{SlotState, is_desired, state_of},
-        tasks::{is_live, is_stopping},
-    }, scheduler::{self, Requirements, table::NodeTable}}, model::{DesiredState, Mode, NodeId, NodeState, PortMode, RestartCondition, RevisionKey, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateState, WaitCode, WaitOwner}, store::{StoreView}};
+use crate::{
+    model::{
+        DesiredState, Mode, NodeId, NodeState, PortMode, RestartCondition, RevisionKey, Service, Slot, Task,
+        TaskId, TaskState, Timestamp, UpdateState, WaitCode, WaitOwner,
+    },
+    plan::{
+        allocator::AddressAllocator,
+        canary, dependencies,
+        orchestrator::{
+            drain,
+            job::{in_current_run, is_between_runs},
+            slot::{SlotState, is_desired, state_of},
+            tasks::{is_live, is_stopping},
+        },
+        scheduler::{self, Requirements, table::NodeTable},
+    },
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -2,7 +2,13 @@
 //!
 //! While a cluster is on hold, the planner changes no task and the workers receive no assignments.
 
-use crate::{model::{Node, NodeId, NodeState, RestartCondition, Service, Slot, Task, TaskId, TaskState, container_id}, plan::{orchestrator::{global, tasks::is_live}}, store::{StoreView}};
+use crate::{
+    model::{
+        Node, NodeId, NodeState, RestartCondition, Service, Slot, Task, TaskId, TaskState, container_id,
+    },
+    plan::orchestrator::{global, tasks::is_live},
+    store::StoreView,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A task as its node reports it.

@@ -13,7 +13,11 @@ mod services;
 pub use redaction::redact;
 pub use services::of_service;
 
-use crate::{model::{HostCertificate, NodeId, Timestamp, UserRights, WallTime}, routing::{routes}, store::{Object, StoreView, user_scope}};
+use crate::{
+    model::{HostCertificate, NodeId, Timestamp, UserRights, WallTime},
+    routing::routes,
+    store::{Object, StoreView, user_scope},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,

@@ -9,7 +9,19 @@ mod retention;
 
 pub(crate) use retention::check_retention;
 
-use crate::{model::{BackupHooks, Network, Protocol, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack, StackBackups, StackId, Task, UserRights, host_of, is_project_image, project_stack}, store::{registry::{image_registry, login_registry}, Change, Object, StoreView, user_scope::{payload_stack, stack_name}}, request::{rejection::{Rejection, RejectionCode}}, data::{volumes::owners::has_prefix}};
+use crate::{
+    data::volumes::owners::has_prefix,
+    model::{
+        BackupHooks, Network, Protocol, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack, StackBackups,
+        StackId, Task, UserRights, host_of, is_project_image, project_stack,
+    },
+    request::rejection::{Rejection, RejectionCode},
+    store::{
+        Change, Object, StoreView,
+        registry::{image_registry, login_registry},
+        user_scope::{payload_stack, stack_name},
+    },
+};
 use references::ExistingUses;
 use std::{cell::OnceCell, collections::BTreeSet, net::IpAddr};
 

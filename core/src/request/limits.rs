@@ -4,7 +4,10 @@
 //! objects are never checked again. Limits on single fields are in `validate`. `docs/limits.md` lists all of
 //! them.
 
-use crate::{model::{Labels, Mode, MountSource, ServiceSpec, StackSpec}, request::{rejection::FieldError}};
+use crate::{
+    model::{Labels, Mode, MountSource, ServiceSpec, StackSpec},
+    request::rejection::FieldError,
+};
 
 /// Maximum replicas or completions per service, per stack, and added by one request. Matches the largest
 /// supported cluster.

@@ -30,7 +30,14 @@ pub use service::service;
 pub(crate) use service::{scaled, service_of_stack};
 pub use stack::stack;
 
-use crate::{plan::{devices::is_device_name}, model::{ClusterSpec, ClusterStatus, GenericAmount, Labels, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, NodeDescription, NodeSpec, PayloadContent, PayloadSpec}, request::{rejection::FieldError}};
+use crate::{
+    model::{
+        ClusterSpec, ClusterStatus, GenericAmount, Labels, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
+        MAX_NODE_VOLUMES, NodeDescription, NodeSpec, PayloadContent, PayloadSpec,
+    },
+    plan::devices::is_device_name,
+    request::rejection::FieldError,
+};
 use std::{fmt::Display, time::Duration};
 
 /// Maximum total size of one object's labels, or of its environment variables. They are replicated and kept

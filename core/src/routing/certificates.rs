@@ -1,6 +1,10 @@
 //! Decides when certificates are ordered, renewed and removed. The leader's I/O layer talks to the ACME server.
 
-use crate::{model::{AcmeOrder, HostCertificate, IssuedCertificate, WallTime}, routing::{routes}, store::{StoreView}};
+use crate::{
+    model::{AcmeOrder, HostCertificate, IssuedCertificate, WallTime},
+    routing::routes,
+    store::StoreView,
+};
 use std::{collections::BTreeSet, time::Duration};
 
 /// The delays after consecutive failures. Let's Encrypt allows five failures per host and hour.

@@ -2,7 +2,11 @@
 //!
 //! An assignment never expires, so a cluster without a quorum keeps its addresses.
 
-use crate::{model::{constraint, FloatingAddress, FloatingSpec, Node, NodeId}, routing::{routes}, store::{StoreView, format}};
+use crate::{
+    model::{FloatingAddress, FloatingSpec, Node, NodeId, constraint},
+    routing::routes,
+    store::{StoreView, format},
+};
 use std::net::IpAddr;
 
 pub fn all(view: &StoreView) -> impl Iterator<Item = (IpAddr, &FloatingAddress)> {

@@ -1,6 +1,13 @@
 //! Queries over all routes of the cluster, and the settings and credentials that their proxies need.
 
-use crate::{model::{constraint, HttpRoute, NodeId, PayloadContent, PayloadKey, PayloadKind, Role, RouteProtocol, RouteTls, RoutingSettings, SecretText, Service, syntax::{decode, route::HttpUrl}}, store::{StoreView}};
+use crate::{
+    model::{
+        HttpRoute, NodeId, PayloadContent, PayloadKey, PayloadKind, Role, RouteProtocol, RouteTls,
+        RoutingSettings, SecretText, Service, constraint,
+        syntax::{decode, route::HttpUrl},
+    },
+    store::StoreView,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -7,7 +7,14 @@ mod registers;
 
 pub use registers::Registers;
 
-use crate::{plan::{allocator, dispatcher::{NetworkTables, tables_for}}, model::{Attachment, DesiredState, Network, NodeId, Task}, store::{AddressHolder, StoreView, held_by_task}};
+use crate::{
+    model::{Attachment, DesiredState, Network, NodeId, Task},
+    plan::{
+        allocator,
+        dispatcher::{NetworkTables, tables_for},
+    },
+    store::{AddressHolder, StoreView, held_by_task},
+};
 use ipnet::IpNet;
 use std::{collections::BTreeMap, fmt::Debug, net::IpAddr};
 

@@ -3,7 +3,11 @@
 //! The dispatcher calls `check` for every session. The leader calls `resolve` before it stores a description,
 //! which also settles claims that reach different managers at the same time.
 
-use crate::{model::{Node, NodeDescription, NodeId, NodeProblem, NodeState}, request::{rejection::{Rejection, RejectionCode}}, store::{StoreView}};
+use crate::{
+    model::{Node, NodeDescription, NodeId, NodeProblem, NodeState},
+    request::rejection::{Rejection, RejectionCode},
+    store::StoreView,
+};
 
 /// Begins the refusal of a machine that was cloned from a running node.
 pub const CLONED: &str = "this machine is a clone";

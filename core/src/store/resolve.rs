@@ -3,7 +3,15 @@
 //!
 //! Used by `request` for writes and by the I/O layer for reads, so that both find the same object.
 
-use crate::{model::{Network, Node, NodeId, NodeState, Payload, PayloadKind, Service, Slot, Stack, StandaloneSpec, Task, TaskState, container_id, service_of_container}, plan::{orchestrator::standalone::last_task}, request::{rejection::{Rejection, RejectionCode}}, store::{StoreView}};
+use crate::{
+    model::{
+        Network, Node, NodeId, NodeState, Payload, PayloadKind, Service, Slot, Stack, StandaloneSpec, Task,
+        TaskState, container_id, service_of_container,
+    },
+    plan::orchestrator::standalone::last_task,
+    request::rejection::{Rejection, RejectionCode},
+    store::StoreView,
+};
 use std::sync::Arc;
 
 /// Maximum number of matches listed for an ambiguous reference.

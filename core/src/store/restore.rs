@@ -7,7 +7,19 @@ mod source;
 
 pub use source::SourceStore;
 
-use crate::{model::{BackupStore, Cluster, ClusterId, ClusterVolume, ExternalCa, Hold, IdGen, Incarnation, JoinTokens, Node, NodeState, NodeStatus, OperationStep, RequestId, Role, StaleReason, VolumeOperation, WallTime}, request::{rejection::{Rejection, RejectionCode}, new_unlock_key, validate}, store::{Change, ENTRY_VERSION, Entry, ObjectKey, StoreView}, data::{volumes::history}};
+use crate::{
+    data::volumes::history,
+    model::{
+        BackupStore, Cluster, ClusterId, ClusterVolume, ExternalCa, Hold, IdGen, Incarnation, JoinTokens,
+        Node, NodeState, NodeStatus, OperationStep, RequestId, Role, StaleReason, VolumeOperation, WallTime,
+    },
+    request::{
+        new_unlock_key,
+        rejection::{Rejection, RejectionCode},
+        validate,
+    },
+    store::{Change, ENTRY_VERSION, Entry, ObjectKey, StoreView},
+};
 
 /// The Raft term of the entry that begins a restored cluster's log.
 pub const FIRST_TERM: u64 = 1;

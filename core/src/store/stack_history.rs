@@ -3,7 +3,15 @@
 //! A stack revision refers to versions of secrets and configs but holds no content. Only service revisions
 //! keep those versions from being deleted, so the stack history never retains a removed secret.
 
-use crate::{model::{PayloadContent, PayloadKey, PayloadSpec, Service, Stack, StackPayload, StackRevision, StackSpec, TaskSpec}, request::{rejection::{Rejection, RejectionCode}}, plan::{rollback}, store::{StoreView}};
+use crate::{
+    model::{
+        PayloadContent, PayloadKey, PayloadSpec, Service, Stack, StackPayload, StackRevision, StackSpec,
+        TaskSpec,
+    },
+    plan::rollback,
+    request::rejection::{Rejection, RejectionCode},
+    store::StoreView,
+};
 
 /// Number of earlier revisions kept, the same as for a service.
 const REVISIONS_KEPT: usize = 5;

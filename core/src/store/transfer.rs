@@ -3,7 +3,16 @@
 //! A node that changes clusters exports them from the old one and imports them into the next. Their files stay
 //! on the node, under the containers' ids. Whatever refers to the old cluster is dropped.
 
-use crate::{model::{containers::has_run, ENCRYPTED, Mode, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeId, Placement, PortMode, REMOVE_AT_END, RestartCondition, Service, ServiceId, ServiceSpec, Task, container_id}, store::{node_scope, resolve, StoreView}, plan::{orchestrator::standalone::is_up}, request::{rejection::{Rejection, RejectionCode}}};
+use crate::{
+    model::{
+        ENCRYPTED, Mode, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeId, Placement, PortMode,
+        REMOVE_AT_END, RestartCondition, Service, ServiceId, ServiceSpec, Task, container_id,
+        containers::has_run,
+    },
+    plan::orchestrator::standalone::is_up,
+    request::rejection::{Rejection, RejectionCode},
+    store::{StoreView, node_scope, resolve},
+};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,12 @@
 
 mod redact;
 
-use crate::{report::{events::{ClusterEvent, EventSubject}}, model::{Payload, PayloadKind, STACK_LABEL, ServiceId, SharedKind, StackId, UserRights, UserRole}, store::{registry::login_registry, Event, EventKind, Object, ObjectKey, StoreView}, data::{volumes::owners::{VolumeClaim, has_prefix, overlap}}};
+use crate::{
+    data::volumes::owners::{VolumeClaim, has_prefix, overlap},
+    model::{Payload, PayloadKind, STACK_LABEL, ServiceId, SharedKind, StackId, UserRights, UserRole},
+    report::events::{ClusterEvent, EventSubject},
+    store::{Event, EventKind, Object, ObjectKey, StoreView, registry::login_registry},
+};
 pub use redact::redact;
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -15,7 +15,12 @@ use crate::driver::{DriverHandle, wall_now};
 use crate::leader::LeaderTask;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use order::Issuer;
-use shoal_core::{routing::{certificates, routes}, model::{RoutingOptions, syntax::decode}, request::{RoutingChange}, store::{StoreView}};
+use shoal_core::{
+    model::{RoutingOptions, syntax::decode},
+    request::RoutingChange,
+    routing::{certificates, routes},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

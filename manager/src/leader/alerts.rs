@@ -9,9 +9,19 @@ mod message;
 pub(crate) use delivery::send;
 pub(crate) use message::Message;
 
-use crate::{driver::DriverHandle, leader::{LeaderTask, problems}};
+use crate::{
+    driver::DriverHandle,
+    leader::{LeaderTask, problems},
+};
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
-use shoal_core::{report::{alerts::{Notification, ProblemTracker}, problems::Subject}, model::{AlertFormat, AlertReceiver, NodeCondition}, request::{AlertChange, Request}};
+use shoal_core::{
+    model::{AlertFormat, AlertReceiver, NodeCondition},
+    report::{
+        alerts::{Notification, ProblemTracker},
+        problems::Subject,
+    },
+    request::{AlertChange, Request},
+};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 

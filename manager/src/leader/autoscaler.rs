@@ -2,10 +2,14 @@
 //!
 //! Nodes measure only when they are asked, so a cluster without autoscaling does no work for it.
 
-use crate::{driver::DriverHandle, routing::NodeRouter, leader::{LeaderTask}};
+use crate::{driver::DriverHandle, leader::LeaderTask, routing::NodeRouter};
 use futures::future::join_all;
 use shoal_api::v1;
-use shoal_core::{plan::{autoscaler::{Autoscaler, LoadQuery, LoadSample, SAMPLE_INTERVAL, load_queries}}, model::{NodeId, ServiceId}, request::{Request}};
+use shoal_core::{
+    model::{NodeId, ServiceId},
+    plan::autoscaler::{Autoscaler, LoadQuery, LoadSample, SAMPLE_INTERVAL, load_queries},
+    request::Request,
+};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,

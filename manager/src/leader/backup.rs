@@ -19,7 +19,16 @@ use crate::{
 use archive::{Manifest, STATE_FILE};
 pub(crate) use images::ImageCollector;
 use shoal_api::storage::encode_snapshot;
-use shoal_core::{error_chain, model::{Backup, BackupStore, CLUSTER_REPOSITORY, Chunking, NodeId, SecretText}, request::{rejection::{Rejection, RejectionCode}, BackupReport, Request, on_hold}, store::{StoreView}, data::{volumes::{backups::check_store_exists, history::History}}};
+use shoal_core::{
+    data::volumes::{backups::check_store_exists, history::History},
+    error_chain,
+    model::{Backup, BackupStore, CLUSTER_REPOSITORY, Chunking, NodeId, SecretText},
+    request::{
+        BackupReport, Request, on_hold,
+        rejection::{Rejection, RejectionCode},
+    },
+    store::StoreView,
+};
 use shoal_data_protocol::{
     BackupJob, BackupSource, DataProgram, Event, Job, JobError, Outcome, STALL_TIMEOUT, STALL_WARNING,
 };

@@ -2,13 +2,22 @@
 //!
 //! Nodes learn their addresses with their membership. The leader asks the holder every second whether it is still fit.
 
-use crate::{driver::DriverHandle, routing::NodeRouter, leader::{hooks, LeaderTask}};
+use crate::{
+    driver::DriverHandle,
+    leader::{LeaderTask, hooks},
+    routing::NodeRouter,
+};
 use futures::{
     StreamExt as _,
     stream::{self, FuturesUnordered},
 };
 use shoal_api::v1;
-use shoal_core::{routing::{floating}, model::{FloatingAddress, Node, NodeId}, request::{AddressChange, HookRun, Request, RoutingChange}, store::{StoreView}};
+use shoal_core::{
+    model::{FloatingAddress, Node, NodeId},
+    request::{AddressChange, HookRun, Request, RoutingChange},
+    routing::floating,
+    store::StoreView,
+};
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 use tokio::{
     sync::watch,

@@ -14,7 +14,11 @@ pub(crate) use announce::Announcer;
 pub use discovery::Discovery;
 pub(crate) use steps::check_quorum_after_removal;
 
-use crate::{driver::{DriverHandle, WriteError}, node_events::NodeEvents, leader::{LeaderTask}};
+use crate::{
+    driver::{DriverHandle, WriteError},
+    leader::LeaderTask,
+    node_events::NodeEvents,
+};
 use shoal_core::request::Request;
 use shoal_machine::MemberChange;
 use std::{

@@ -1,13 +1,22 @@
 //! The leader's work on mirrors: it probes nodes, and proposes what `shoal_core::data::mirror::steering` decides.
 
-use crate::{driver::{DriverHandle, wall_now}, routing::NodeRouter, leader::{LeaderTask}};
+use crate::{
+    driver::{DriverHandle, wall_now},
+    leader::LeaderTask,
+    routing::NodeRouter,
+};
 use futures::future::join_all;
 use shoal_api::v1;
-use shoal_core::{data::{mirror::{
+use shoal_core::{
+    data::mirror::{
         self,
         placement::{self, Probes},
         status, steering,
-    }}, model::{Mirror, NodeId, NodeState}, request::{MirrorChange, Request}, store::{StoreView}};
+    },
+    model::{Mirror, NodeId, NodeState},
+    request::{MirrorChange, Request},
+    store::StoreView,
+};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{sleep, timeout};
 

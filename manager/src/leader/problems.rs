@@ -1,6 +1,10 @@
 //! Adds the leader's own observations to the list of problems, and serves it.
 
-use crate::{access::CallScope, driver::{DriverHandle, wall_now}, leader::{acme::route_certificates}};
+use crate::{
+    access::CallScope,
+    driver::{DriverHandle, wall_now},
+    leader::acme::route_certificates,
+};
 use shoal_api::v1::{self, problems_server::Problems};
 use shoal_core::report::problems::{self, Observations, Problem};
 use tonic::{Request, Response, Status};

@@ -8,10 +8,19 @@ pub(crate) mod jobs;
 mod operation;
 mod transfer;
 
-use crate::{driver::{DriverHandle, WriteError, wall_now}, streams::StreamBroker, leader::{LeaderTask, catch_panic}};
+use crate::{
+    driver::{DriverHandle, WriteError, wall_now},
+    leader::{LeaderTask, catch_panic},
+    streams::StreamBroker,
+};
 use jobs::NodeJobs;
 use shoal_api::v1::{self, data_job::Action};
-use shoal_core::{plan::{dispatcher::Position}, model::{IdGen, NodeId, OperationId, StaleReason}, request::{OperationProgress, Request, VolumeChange}, data::{volumes::chores::{self, Chore}}};
+use shoal_core::{
+    data::volumes::chores::{self, Chore},
+    model::{IdGen, NodeId, OperationId, StaleReason},
+    plan::dispatcher::Position,
+    request::{OperationProgress, Request, VolumeChange},
+};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},

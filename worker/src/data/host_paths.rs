@@ -7,18 +7,18 @@
 mod probe;
 mod records;
 
-use crate::tasks::assignment::AssignedTask;
-use crate::session::dial::Dial;
-use crate::tasks::docker_socket::DockerSocket;
 use crate::data::ledger::DataLedger;
+use crate::session::dial::Dial;
+use crate::tasks::assignment::AssignedTask;
+use crate::tasks::docker_socket::DockerSocket;
 use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::Input;
 pub(crate) use probe::PathProbe;
 use records::Records;
 use shoal_api::convert::error_details;
 use shoal_api::v1::{self, ErrorCode, host_paths_client::HostPathsClient};
-use shoal_core::error_chain;
 use shoal_core::data::host_paths::binds;
+use shoal_core::error_chain;
 use shoal_core::model::{HostPath, NodeDescription, Slot};
 use std::io;
 use std::path::{Path, PathBuf};

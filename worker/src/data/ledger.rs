@@ -11,14 +11,14 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-use crate::tasks::assignment::AssignedTask;
 use crate::local::is_anonymous;
+use crate::tasks::assignment::AssignedTask;
 use rules::{Ledger, Location};
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError, Volumes};
+use shoal_core::data::volumes::{identity, is_path, noun};
 use shoal_core::error_chain;
 use shoal_core::model::{DataId, DataRecord, MountSource, RestartCondition, VolumeDriver};
-use shoal_core::data::volumes::{identity, is_path, noun};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;

@@ -11,12 +11,18 @@ mod site;
 
 pub(crate) use site::{is_closed, is_unmounted};
 
-use crate::{session::{dial::Dial, membership::Membership}, data::{storage::Storage}};
+use crate::{
+    data::storage::Storage,
+    session::{dial::Dial, membership::Membership},
+};
 use shoal_agent_runtime::{Runtime, volumes::DataPlace};
-use shoal_core::{data::{mirror::{
+use shoal_core::{
+    data::mirror::{
         placement::Probe,
         protocol::{Action, depose},
-    }}, model::{NodeId}};
+    },
+    model::NodeId,
+};
 use shoal_data_protocol::DataProgram;
 use site::Site;
 use std::{

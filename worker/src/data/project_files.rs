@@ -2,8 +2,8 @@
 //!
 //! A manager's node fetches every such image that the cluster needs. All nodes remove the others.
 
-use crate::session::board::Board;
 use crate::images::image_fetch::ImageFetcher;
+use crate::session::board::Board;
 use crate::session::needs::ClusterNeeds;
 use shoal_core::error_chain;
 use shoal_core::model::{Role, is_project_image, project_digest};

@@ -3,18 +3,18 @@
 //!
 //! Called once at worker startup.
 
-use crate::session::board::Board;
-use crate::session::dial::Dial;
-use crate::tasks::disk::StoredState;
-use crate::tasks::docker_socket::DockerSocket;
 use crate::data::host_paths::{self, HostPaths};
+use crate::data::ledger::DataLedger;
+use crate::data::project_files::ProjectFiles;
 use crate::images::image_fetch::ImageFetcher;
 use crate::images::image_gc::{ImageLimits, RoomRequests, run_image_gc};
 use crate::images::image_server::ImageServer;
-use crate::data::ledger::DataLedger;
 use crate::local::DataJobs;
+use crate::session::board::Board;
+use crate::session::dial::Dial;
 use crate::session::needs::ClusterNeeds;
-use crate::data::project_files::ProjectFiles;
+use crate::tasks::disk::StoredState;
+use crate::tasks::docker_socket::DockerSocket;
 use crate::worker::{WorkerConfig, WorkerError};
 use futures::future::BoxFuture;
 use shoal_agent_runtime::Runtime;

@@ -4,18 +4,18 @@
 //! The list is read after each change, and periodically, because a disk can come and go. The node's volume plugins are
 //! reported too.
 
-use crate::tasks::disk::StoredState;
 use crate::data::host_paths::is_local_dir;
 use crate::data::ledger::DataLedger;
 use crate::local::is_anonymous;
+use crate::tasks::disk::StoredState;
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError};
+use shoal_core::data::volumes::is_path;
 use shoal_core::error_chain;
 use shoal_core::model::{
     DataId, DataRecord, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, NodeDescription, TaskState,
     VolumeDriver,
 };
-use shoal_core::data::volumes::is_path;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, SystemTime};

@@ -8,8 +8,8 @@ use crate::tasks::name::task_of;
 use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::Failure;
 use shoal_agent_runtime::{ContainerId, WritableMount};
-use shoal_core::model::{DesiredState, RUN_OF, TaskId};
 use shoal_core::data::volumes::{self, writers::Writer};
+use shoal_core::model::{DesiredState, RUN_OF, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

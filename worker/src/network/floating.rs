@@ -2,7 +2,10 @@
 //!
 //! Without a session nothing changes here, and `shoal-net` keeps the addresses.
 
-use crate::{local::{WorkerView}, session::{membership::Membership, Contact}};
+use crate::{
+    local::WorkerView,
+    session::{Contact, membership::Membership},
+};
 use shoal_api::v1;
 use shoal_overlay_net::floating::{self, Lease, Leases};
 use std::{io, time::Duration};

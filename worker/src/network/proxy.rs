@@ -7,10 +7,10 @@ pub(crate) mod drain;
 mod link;
 mod processes;
 
-use crate::session::dial::Dial;
-use crate::session::membership::Membership;
 use crate::network::NetworkHub;
 use crate::session::Contact;
+use crate::session::dial::Dial;
+use crate::session::membership::Membership;
 use crate::worker::WorkerConfig;
 use link::{ManagerLink, ProxyRole};
 use processes::Processes;

@@ -4,9 +4,9 @@
 //! task, so the assignments bound its size. A sent report is queued again unless the managers confirm that it
 //! is durable.
 
-use crate::tasks::assignment::{AssignedTask, AssignmentSet, TaskProgress};
 use crate::clock;
 use crate::local::events::NodeEvents;
+use crate::tasks::assignment::{AssignedTask, AssignmentSet, TaskProgress};
 use crate::tasks::health::{HealthLog, HealthStatus};
 use crate::tasks::task::Report;
 use shoal_agent_runtime::ContainerId;
@@ -258,7 +258,10 @@ impl Board {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{testing::assigned, tasks::{name::container_of, task::Origin}};
+    use crate::{
+        tasks::{name::container_of, task::Origin},
+        testing::assigned,
+    };
     use futures::FutureExt as _;
 
     fn posted(number: u32, message: &str) -> PostedReport {

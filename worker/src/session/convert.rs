@@ -3,11 +3,11 @@
 //!
 //! Used by the session. It does not repeat the validation of those conversions.
 
-use crate::tasks::assignment::{AssignedTask, AssignmentUpdate, Position, TaskProgress};
 use crate::session::board::PostedReport;
-use shoal_core::plan::dispatcher::{self, Assignments, TaskAssignment, TaskReport};
-use shoal_core::model::{ContainerIdFormat, TaskStatus, Timestamp, Wait, task_of_container};
+use crate::tasks::assignment::{AssignedTask, AssignmentUpdate, Position, TaskProgress};
 use shoal_core::data::volumes::writers::WriterLimits;
+use shoal_core::model::{ContainerIdFormat, TaskStatus, Timestamp, Wait, task_of_container};
+use shoal_core::plan::dispatcher::{self, Assignments, TaskAssignment, TaskReport};
 
 pub(crate) fn position(position: dispatcher::Position) -> Position {
     Position {

@@ -10,10 +10,10 @@ mod exec;
 mod local;
 mod logs;
 
-use crate::session::board::{Board, PostedReport};
-use crate::tasks::clients::AttachedClients;
-use crate::session::dial::Dial;
 use crate::local::LocalService;
+use crate::session::board::{Board, PostedReport};
+use crate::session::dial::Dial;
+use crate::tasks::clients::AttachedClients;
 use crate::tasks::name::container_of;
 use shoal_agent_runtime::{ContainerId, Runtime};
 use shoal_api::limits::{MAX_MESSAGE_BYTES, STREAM_CHUNKS};

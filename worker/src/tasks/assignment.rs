@@ -5,13 +5,13 @@
 
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::ContainerId;
-use shoal_core::plan::dispatcher::TablesDiff;
+use shoal_core::data::volumes::writers::WriterLimits;
+use shoal_core::model::task_labels::CONTAINER_NAME_LABEL;
 use shoal_core::model::{
     Attachment, ContainerIdFormat, DataId, DesiredState, Labels, LiveLimits, MacAddress, NetworkId,
     NetworkMode, NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
 };
-use shoal_core::model::task_labels::CONTAINER_NAME_LABEL;
-use shoal_core::data::volumes::writers::WriterLimits;
+use shoal_core::plan::dispatcher::TablesDiff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

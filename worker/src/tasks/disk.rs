@@ -11,8 +11,8 @@ use crate::tasks::task::{Report, pending_failure};
 use ipnet::IpNet;
 use serde::{Serialize, de::DeserializeOwned};
 use shoal_agent_runtime::ContainerId;
-use shoal_core::plan::dispatcher::{NetworkTables, TablesDiff};
 use shoal_core::model::{TaskId, WallTime};
+use shoal_core::plan::dispatcher::{NetworkTables, TablesDiff};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, oneshot};
@@ -383,7 +383,10 @@ fn parse<T: DeserializeOwned>(
 mod tests {
     use super::*;
     use crate::testing::network::{NET, TablesBuilder, node};
-    use crate::{testing::assigned, tasks::{assignment::AssignmentUpdate, name::container_of, task::Origin}};
+    use crate::{
+        tasks::{assignment::AssignmentUpdate, name::container_of, task::Origin},
+        testing::assigned,
+    };
     use shoal_core::model::Slot;
 
     #[tokio::test]

@@ -3,18 +3,18 @@
 //!
 //! Called by task runners. Lifecycle decisions are made by `TaskMachine`.
 
-use crate::tasks::assignment::AssignedTask;
 use crate::clock;
+use crate::data::host_paths::MountWait;
+use crate::data::ledger::DataLedger;
+use crate::data::storage::Storage;
+use crate::images::image_fetch::ImageFetcher;
+use crate::network::ports;
+use crate::tasks::assignment::AssignedTask;
 use crate::tasks::docker_socket::DockerSocket;
 use crate::tasks::health::{HealthPlan, OUTPUT_LIMIT, ProbeResult};
 use crate::tasks::hooks::HookResult;
-use crate::data::host_paths::MountWait;
-use crate::images::image_fetch::ImageFetcher;
-use crate::data::ledger::DataLedger;
 use crate::tasks::payloads::{self, PayloadCache, PayloadError};
-use crate::network::ports;
 use crate::tasks::runtime::TaskRuntime;
-use crate::data::storage::Storage;
 use crate::tasks::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
 use crate::tasks::throttle::Throttle;
 use crate::tasks::translate;

@@ -4,8 +4,8 @@
 //! This lets the node restart the task while no manager is reachable. Payloads are never written to disk, so
 //! after a daemon restart a task that needs them again waits for a manager.
 
-use crate::tasks::assignment::AssignedTask;
 use crate::session::dial::Dial;
+use crate::tasks::assignment::AssignedTask;
 use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::{Failure, Input};
 use shoal_agent_runtime::{ContainerId, Contents, PayloadFile, PayloadFiles};

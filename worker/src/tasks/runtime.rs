@@ -3,10 +3,10 @@
 //! `NodeRuntime` is the real implementation. Every operation is idempotent, and errors are messages for the
 //! user.
 
+use crate::data::host_paths::MountWait;
 use crate::tasks::assignment::AssignedTask;
 use crate::tasks::health::{HealthPlan, ProbeResult};
 use crate::tasks::hooks::HookResult;
-use crate::data::host_paths::MountWait;
 use crate::tasks::payloads::PayloadError;
 use crate::tasks::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
 use shoal_agent_runtime::{ContainerId, ContainerWrites, Exit, Signal};

@@ -8,15 +8,15 @@ mod cleanup;
 mod old_logs;
 mod staging;
 
+use crate::clock;
+use crate::crash;
+use crate::network::{NetworkHub, PortConflicts};
+use crate::session::board::{Board, PostedReport};
 use crate::tasks::assignment::{
     AssignedTask, AssignmentSet, AssignmentUpdate, ChangedTasks, LiveSettings, Position, UpdateError,
 };
-use crate::session::board::{Board, PostedReport};
 use crate::tasks::clients::AttachedClients;
-use crate::clock;
-use crate::crash;
 use crate::tasks::disk::{Disk, StoredState};
-use crate::network::{NetworkHub, PortConflicts};
 use crate::tasks::pauses::PausedContainers;
 use crate::tasks::reconcile::{Action, Observed, RunnerState, reconcile, reconcile_task};
 use crate::tasks::runtime::TaskRuntime;

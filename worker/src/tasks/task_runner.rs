@@ -4,27 +4,27 @@
 //! pull, and a panicking step fails only its own task. The runner exits once its task is unassigned and fully
 //! cleaned up.
 
-use crate::tasks::assignment::{AssignedTask, LiveSettings};
-use crate::session::board::{Board, PostedReport};
-use crate::tasks::clients::AttachedClients;
 use crate::clock;
 use crate::crash;
-use crate::tasks::disk::Disk;
-use crate::local::events::TaskEvents;
-use crate::tasks::hooks;
 use crate::data::host_paths;
+use crate::data::writers::WriterGate;
+use crate::images::pull_progress;
+use crate::local::events::TaskEvents;
+use crate::network::proxy::drain;
 use crate::network::{NetworkHub, PortConflicts};
+use crate::session::board::{Board, PostedReport};
+use crate::tasks::assignment::{AssignedTask, LiveSettings};
+use crate::tasks::clients::AttachedClients;
+use crate::tasks::disk::Disk;
+use crate::tasks::hooks;
 use crate::tasks::network_probe;
 use crate::tasks::pauses::PausedContainers;
 use crate::tasks::payloads;
-use crate::network::proxy::drain;
-use crate::images::pull_progress;
 use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::{
     AttachFailure, Connectivity, Failure, ImageFacts, Input, Origin, Output, Report, Step, TaskMachine,
     awaits_client,
 };
-use crate::data::writers::WriterGate;
 use shoal_agent_runtime::{ContainerId, Exit, ExitReason};
 use shoal_core::error_chain;
 use shoal_core::model::{DesiredState, TaskId, WallTime};

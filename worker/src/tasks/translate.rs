@@ -12,8 +12,8 @@ pub use mounts::{
     plugin_mounts,
 };
 
-use crate::tasks::assignment::AssignedTask;
 use crate::network::has_links;
+use crate::tasks::assignment::AssignedTask;
 use crate::tasks::stop_order::{self, SERVICE_NAME_LABEL};
 use crate::tasks::task::{Failure, ImageFacts};
 use limits::log_limits;
@@ -21,8 +21,8 @@ use mounts::{mounts, volumes};
 use shoal_agent_runtime::{
     ContainerId, ContainerSpec, Device, Dns, Network, PinnedImage, Signal, TerminalSize,
 };
-use shoal_core::plan::devices;
 use shoal_core::model::{self, HealthCheck, HealthTest, IpcMode, Labels, NetworkMode, Slot};
+use shoal_core::plan::devices;
 use shoal_images::image::{ImageConfig, ImageHealthcheck};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -338,7 +338,7 @@ fn device(device: &model::Device) -> Device {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{testing::assigned, tasks::{name::container_of}};
+    use crate::{tasks::name::container_of, testing::assigned};
     use shoal_agent_runtime::MountKind;
     use shoal_agent_runtime::caps::{Capability, CapabilitySet};
     use shoal_core::model::{BindRecursive, Bytes, CpuNanos, MountSource, Propagation, VolumeDriver};

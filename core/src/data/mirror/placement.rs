@@ -1,7 +1,18 @@
 //! Keeps tasks on their mirrors' primary, and chooses the nodes for copies.
 
 use super::status;
-use crate::{data::{host_paths, volumes::{self, holds::is_lost, usage::DataUser}}, model::{Availability, Bytes, ContainerSpec, Handover, Mirror, MirrorPhase, Node, NodeId, Service, Slot, Task, Timestamp}, plan::{scheduler::transfer::Followers}, store::{StoreView}};
+use crate::{
+    data::{
+        host_paths,
+        volumes::{self, holds::is_lost, usage::DataUser},
+    },
+    model::{
+        Availability, Bytes, ContainerSpec, Handover, Mirror, MirrorPhase, Node, NodeId, Service, Slot, Task,
+        Timestamp,
+    },
+    plan::scheduler::transfer::Followers,
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -234,7 +245,9 @@ pub fn standby_tasks<'a>(view: &'a StoreView, node: &'a NodeId) -> impl Iterator
     primaries
         .into_iter()
         .flat_map(|it| view.tasks_on_node(it))
-        .filter(move |task| crate::plan::orchestrator::tasks::is_live(task) && of_task(view, task).any(is_here))
+        .filter(move |task| {
+            crate::plan::orchestrator::tasks::is_live(task) && of_task(view, task).any(is_here)
+        })
 }
 
 /// Returns the names of those tasks' images, by digest.

@@ -1,7 +1,11 @@
 //! Describes a mirror's state, and what keeps it from failing over.
 
 use super::{PORT, placement::Group, steering::has_failed};
-use crate::{model::{calendar::format_utc, CopyState, Handover, Mirror, MirrorCopy, MirrorPhase, NodeId}, store::{StoreView}, data::{volumes::holds::is_lost}};
+use crate::{
+    data::volumes::holds::is_lost,
+    model::{CopyState, Handover, Mirror, MirrorCopy, MirrorPhase, NodeId, calendar::format_utc},
+    store::StoreView,
+};
 
 pub fn host<'a>(view: &'a StoreView, node: &'a NodeId) -> &'a str {
     view.node(node).map_or(node.as_str(), |it| it.name())

@@ -1,7 +1,11 @@
 //! The leader's requests to a mirror's nodes: fail over, swap the roles, or replace the standby.
 
 use super::placement::{Group, Probes};
-use crate::{model::{CopyState, Handover, Mirror, MirrorCopy, Timestamp, WallTime}, store::{StoreView}, data::{volumes::holds::is_lost}};
+use crate::{
+    data::volumes::holds::is_lost,
+    model::{CopyState, Handover, Mirror, MirrorCopy, Timestamp, WallTime},
+    store::StoreView,
+};
 use std::time::Duration;
 
 /// Long enough for a reboot, after which only the changed blocks are copied.

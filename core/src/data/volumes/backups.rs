@@ -1,7 +1,14 @@
 //! Finds the backup policy, the hooks and the repository of a volume, and the volumes of lost nodes.
 
 use super::{has, holds::is_lost, identity, is_path, raw_names, reports, usage};
-use crate::{model::{Backup, BackupHooks, BackupPolicy, BackupStore, Node, NodeId, NodeState, OperationKind, Service, StackSpec, StoreLocation, VolumeOperation, templates}, request::{rejection::{Rejection, RejectionCode}}, store::{resolve, StoreView, format}};
+use crate::{
+    model::{
+        Backup, BackupHooks, BackupPolicy, BackupStore, Node, NodeId, NodeState, OperationKind, Service,
+        StackSpec, StoreLocation, VolumeOperation, templates,
+    },
+    request::rejection::{Rejection, RejectionCode},
+    store::{StoreView, format, resolve},
+};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,7 +3,14 @@
 //! The leader carries the chores out. They follow from the store alone, so a new leader continues the work.
 
 use super::{backups, has, holds, identity, reports, usage};
-use crate::{request::{limits::MAX_OPERATION_VOLUMES, OperationRequest, VolumeChange}, model::{BackupPolicy, ClusterVolume, Node, NodeId, NodeState, OperationId, StaleReason, VolumeOperation, WallTime}, store::{StoreView}};
+use crate::{
+    model::{
+        BackupPolicy, ClusterVolume, Node, NodeId, NodeState, OperationId, StaleReason, VolumeOperation,
+        WallTime,
+    },
+    request::{OperationRequest, VolumeChange, limits::MAX_OPERATION_VOLUMES},
+    store::StoreView,
+};
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Scheduled operations start only while fewer operations than this are running, so that a store is not

@@ -1,7 +1,12 @@
 //! Decides whether a task may create data on a node, or would then start empty while its data is elsewhere.
 
 use super::{backups, has, holds, identity, is_path, names, noun, raw_names, usage};
-use crate::{data::{host_paths, mirror::placement::wait_reason}, model::{ContainerSpec, Node, Service, Slot, Task}, request::{rejection::{Rejection, RejectionCode}}, store::{StoreView}};
+use crate::{
+    data::{host_paths, mirror::placement::wait_reason},
+    model::{ContainerSpec, Node, Service, Slot, Task},
+    request::rejection::{Rejection, RejectionCode},
+    store::StoreView,
+};
 
 /// Describes why the task must not be assigned to the node, if it would not get its data there.
 pub(crate) fn obstacle(view: &StoreView, task: &Task, node: &Node) -> Option<String> {

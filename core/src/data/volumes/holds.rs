@@ -4,7 +4,14 @@
 //! until it ends.
 
 use super::{DataLocation, identity, is_path, names, reports};
-use crate::{data::{mirror::{self, placement}}, model::{ClusterVolume, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec, VolumeOperation}, plan::{orchestrator::tasks::{is_live, is_stopped}}, store::{StoreView, format}};
+use crate::{
+    data::mirror::{self, placement},
+    model::{
+        ClusterVolume, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec, VolumeOperation,
+    },
+    plan::orchestrator::tasks::{is_live, is_stopped},
+    store::{StoreView, format},
+};
 use std::{path::Path, sync::Arc};
 
 /// Returns whether an operation forbids the slot to run on the node.

@@ -3,7 +3,10 @@
 //! A name proves nothing: volume `c` of stack `a_b` and volume `b_c` of stack `a` are both `a_b_c`. The first stack that
 //! mounts a volume with its prefix is therefore recorded as the owner, and stays the owner after it is removed.
 
-use crate::{model::{ContainerSpec, MountSource, Service, UserRights, VolumeDriver}, store::{StoreView, user_scope::stack_name}};
+use crate::{
+    model::{ContainerSpec, MountSource, Service, UserRights, VolumeDriver},
+    store::{StoreView, user_scope::stack_name},
+};
 
 /// A service's use of a named volume.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,12 @@
 //! number run on one node. If they share a compose project directory, all their replicas run on one node.
 
 use super::{DataLocation, existing_location, holds, identity, is_path, names, project_volumes, unclaimed};
-use crate::{data::{host_paths}, model::{HostPath, Service, Slot, Task, TaskSpec}, plan::{orchestrator::{global, tasks::is_live}}, store::{StoreView, format}};
+use crate::{
+    data::host_paths,
+    model::{HostPath, Service, Slot, Task, TaskSpec},
+    plan::orchestrator::{global, tasks::is_live},
+    store::{StoreView, format},
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Another service of the stack that shares data with this one, and the name of the shared volume or

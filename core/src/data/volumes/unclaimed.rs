@@ -5,7 +5,12 @@ use super::{
     DataLocation, creation::has_written, has, holds, identity, is_allowed, is_path, names, noun, raw_names,
     successor,
 };
-use crate::{data::{host_paths}, model::{Mode, MountSource, Node, NodeId, Service, Slot, Task, TaskSpec, VolumeNode}, plan::{orchestrator::tasks::is_live}, store::{StoreView}};
+use crate::{
+    data::host_paths,
+    model::{Mode, MountSource, Node, NodeId, Service, Slot, Task, TaskSpec, VolumeNode},
+    plan::orchestrator::tasks::is_live,
+    store::StoreView,
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The evidence that a copy is the replica's data, weakest first.

@@ -1,7 +1,12 @@
 //! Determines which services use which volumes on a node, and which volumes must therefore stay together.
 
 use super::{has, is_path, names, raw_names};
-use crate::{data::{host_paths}, model::{HostPath, Node, NodeId, Service, Slot}, plan::{orchestrator::tasks::{is_live, is_stopping}}, store::{StoreView}};
+use crate::{
+    data::host_paths,
+    model::{HostPath, Node, NodeId, Service, Slot},
+    plan::orchestrator::tasks::{is_live, is_stopping},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,

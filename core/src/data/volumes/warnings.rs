@@ -12,7 +12,11 @@ pub use mounts::is_system_folder;
 pub use policies::{UNKNOWN_VOLUME, of_driver, of_store, of_volume_policy};
 
 use super::{has, is_path, names, successor, usage};
-use crate::{data::{host_paths}, model::{HostPath, Node, NodeId, Service, ServiceId, Slot, Stack, StackId, VolumeDriver}, store::{StoreView}};
+use crate::{
+    data::host_paths,
+    model::{HostPath, Node, NodeId, Service, ServiceId, Slot, Stack, StackId, VolumeDriver},
+    store::StoreView,
+};
 use mounts::DataMount;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,14 @@
 //! The managers derive each task's [`WriterLimits`] from its service. The worker applies [`Writer::conflicts_with`] to the
 //! containers that really run on its node, before it starts another one.
 
-use crate::{model::{ContainerSpec, DesiredState, Mode, Mount, MountSource, Service, ServiceId, Slot, Task, TaskState, UpdateOrder, VolumeDriver, WaitCode}, store::{StoreView}, plan::{updater}};
+use crate::{
+    model::{
+        ContainerSpec, DesiredState, Mode, Mount, MountSource, Service, ServiceId, Slot, Task, TaskState,
+        UpdateOrder, VolumeDriver, WaitCode,
+    },
+    plan::updater,
+    store::StoreView,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

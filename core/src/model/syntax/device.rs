@@ -1,6 +1,6 @@
 //! Parses the short device syntax: `HOST-PATH[:PATH][:PERMISSIONS]`, or the name of a CDI device.
 
-use crate::{plan::{devices::is_device_name}, model::{Device}};
+use crate::{model::Device, plan::devices::is_device_name};
 
 /// Read, write and mknod.
 const ALL_PERMISSIONS: &str = "rwm";

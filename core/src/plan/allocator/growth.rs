@@ -5,7 +5,11 @@
 //! Subnets return to the pools only when their network is deleted.
 
 use super::{ranges::capacity, subnets::UsedSubnets};
-use crate::{request::{limits::MAX_NODE_NETWORKS}, model::{AddressPools, Network, NodeId, NodeState, Role}, store::{StoreView}};
+use crate::{
+    model::{AddressPools, Network, NodeId, NodeState, Role},
+    request::limits::MAX_NODE_NETWORKS,
+    store::StoreView,
+};
 use ipnet::{IpNet, Ipv4Net};
 use std::{fmt, time::Duration};
 

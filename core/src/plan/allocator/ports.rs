@@ -3,7 +3,11 @@
 //! A `host` mode port is bound only on nodes that run a task, so two services may share it and the scheduler
 //! keeps their tasks apart. An `ingress` port is bound on every node.
 
-use crate::{model::{PortMode, Protocol, PublishedPort, Service, ServiceId, ServiceSpec}, request::{rejection::{Rejection, RejectionCode}}, store::{StoreView}};
+use crate::{
+    model::{PortMode, Protocol, PublishedPort, Service, ServiceId, ServiceSpec},
+    request::rejection::{Rejection, RejectionCode},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,

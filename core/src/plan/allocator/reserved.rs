@@ -9,7 +9,12 @@ use super::{
     ports::PendingServices,
     ranges::{self, exclusion_reason, highest},
 };
-use crate::{model::{Addresses, Attachment, Network, NetworkId, ResolvedNetworkUse, ServiceId, TaskId, Timestamp}, plan::{orchestrator::tasks::{is_live, is_stopped}}, request::{rejection::{Rejection, RejectionCode}}, store::{AddressHolder, StoreView}};
+use crate::{
+    model::{Addresses, Attachment, Network, NetworkId, ResolvedNetworkUse, ServiceId, TaskId, Timestamp},
+    plan::orchestrator::tasks::{is_live, is_stopped},
+    request::rejection::{Rejection, RejectionCode},
+    store::{AddressHolder, StoreView},
+};
 use ipnet::IpNet;
 use std::net::IpAddr;
 

@@ -1,6 +1,13 @@
 //! Turns the counters that nodes report into each service's load.
 
-use crate::{model::{AutoscaleSpec, CpuNanos, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState, Timestamp}, plan::{orchestrator::tasks::is_live}, routing::{routes}, store::{StoreView}};
+use crate::{
+    model::{
+        AutoscaleSpec, CpuNanos, NodeId, NodeState, Service, ServiceId, Task, TaskId, TaskState, Timestamp,
+    },
+    plan::orchestrator::tasks::is_live,
+    routing::routes,
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,

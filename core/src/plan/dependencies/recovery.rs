@@ -5,7 +5,15 @@
 //! declared down. A task that started after the loss is trusted at once.
 
 use super::{describe_wait, transitive};
-use crate::{plan::{liveness::heartbeat_period, orchestrator::tasks::{TaskNode, is_live, task_node}, restart}, model::{NodeState, RestartCondition, Service, StartCondition, Task, TaskState, Timestamp}, store::{StoreView}};
+use crate::{
+    model::{NodeState, RestartCondition, Service, StartCondition, Task, TaskState, Timestamp},
+    plan::{
+        liveness::heartbeat_period,
+        orchestrator::tasks::{TaskNode, is_live, task_node},
+        restart,
+    },
+    store::StoreView,
+};
 use std::collections::BTreeSet;
 
 /// Heartbeat periods to wait after a reboot: a new leader declares a silent node down after six.

@@ -5,7 +5,18 @@
 //! changes are not sent, since they come from the worker.
 
 use super::tables::TablesDiff;
-use crate::{plan::{dependencies, devices::is_device_name}, model::{AWAITS_CLIENT, ContainerSpec, DataId, GenericAmount, GenericResources, Labels, LiveLimits, MountSource, NodeId, PROJECT_CHOSEN_LABEL, PROJECT_SEED_LABEL, PayloadContent, PayloadKey, PublishedPort, ResolvedNetworkUse, Task, TaskId, TaskSpec, TaskState, Timestamp, WallTime, templates::{self, TemplateContext}}, request::{rejection::{Rejection, RejectionCode}}, store::{StoreView}, data::{volumes::{identity, writers::WriterLimits}}};
+use crate::{
+    data::volumes::{identity, writers::WriterLimits},
+    model::{
+        AWAITS_CLIENT, ContainerSpec, DataId, GenericAmount, GenericResources, Labels, LiveLimits,
+        MountSource, NodeId, PROJECT_CHOSEN_LABEL, PROJECT_SEED_LABEL, PayloadContent, PayloadKey,
+        PublishedPort, ResolvedNetworkUse, Task, TaskId, TaskSpec, TaskState, Timestamp, WallTime,
+        templates::{self, TemplateContext},
+    },
+    plan::{dependencies, devices::is_device_name},
+    request::rejection::{Rejection, RejectionCode},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -3,7 +3,13 @@
 //! They are derived from the task, its service and its node, so they reach other nodes before the container starts.
 
 use super::tables::TableNames;
-use crate::{model::{Attachment, ContainerIdFormat, DesiredState, Node, Service, Task, container_id, short_container_id, task_container_id, templates}, store::{StoreView}};
+use crate::{
+    model::{
+        Attachment, ContainerIdFormat, DesiredState, Node, Service, Task, container_id, short_container_id,
+        task_container_id, templates,
+    },
+    store::StoreView,
+};
 
 /// A task with its service and its node, all as of the same point in the store's history.
 #[derive(Clone, Copy)]

@@ -3,7 +3,11 @@
 //! Called by the planner on the leader. Reports are ordered by (attempt, state), so a late or duplicate
 //! report, or one from a node that no longer owns the task, changes nothing.
 
-use crate::{model::{NodeId, Task, TaskId, TaskState, TaskStatus, Timestamp, Wait}, store::{StoreView}, plan::{waiting}};
+use crate::{
+    model::{NodeId, Task, TaskId, TaskState, TaskStatus, Timestamp, Wait},
+    plan::waiting,
+    store::StoreView,
+};
 
 /// Maximum length of a reported string, in characters. Every manager replicates these strings and keeps them
 /// in memory; the full text is in the task's log.

@@ -14,7 +14,15 @@ use super::{
     },
     task_change::TaskEntries,
 };
-use crate::{plan::{allocator::gateways, canary}, model::{Attachment, DesiredState, INGRESS, Network, NetworkId, Node, NodeId, NodeState, PortMode, PublishedPort, Service, ServiceId, Task, TaskId, TaskState}, routing::{routes}, store::{AddressHolder, StoreView}};
+use crate::{
+    model::{
+        Attachment, DesiredState, INGRESS, Network, NetworkId, Node, NodeId, NodeState, PortMode,
+        PublishedPort, Service, ServiceId, Task, TaskId, TaskState,
+    },
+    plan::{allocator::gateways, canary},
+    routing::routes,
+    store::{AddressHolder, StoreView},
+};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 

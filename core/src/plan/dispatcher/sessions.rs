@@ -17,7 +17,14 @@ use super::{
     tables::TablesDiff,
     task_change::TaskChanges,
 };
-use crate::{model::{Attachment, DesiredState, LiveLimits, Network, NetworkId, NodeId, Service, ServiceId, StopOptions, Task, TaskId, Timestamp, task_labels::container_name}, store::{Event, StoreView}, data::{volumes::writers::{self, WriterLimits}}};
+use crate::{
+    data::volumes::writers::{self, WriterLimits},
+    model::{
+        Attachment, DesiredState, LiveLimits, Network, NetworkId, NodeId, Service, ServiceId, StopOptions,
+        Task, TaskId, Timestamp, task_labels::container_name,
+    },
+    store::{Event, StoreView},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The open sessions of this manager.

@@ -10,7 +10,20 @@ use super::{
     slot::POLL_INTERVAL,
     tasks::{TaskNode, is_live, slot_tasks, stop, task_node},
 };
-use crate::{plan::{dispatcher::TaskReport, draft::Draft, liveness::{GRACE_PERIODS, heartbeat_period}, waiting}, model::{DesiredState, NODE_DOWN, Node, NodeId, Service, Slot, Task, TaskState, Timestamp, UpdateState, WaitCode}, store::{StoreView}, data::{volumes::holds}};
+use crate::{
+    data::volumes::holds,
+    model::{
+        DesiredState, NODE_DOWN, Node, NodeId, Service, Slot, Task, TaskState, Timestamp, UpdateState,
+        WaitCode,
+    },
+    plan::{
+        dispatcher::TaskReport,
+        draft::Draft,
+        liveness::{GRACE_PERIODS, heartbeat_period},
+        waiting,
+    },
+    store::StoreView,
+};
 use std::{sync::Arc, time::Duration};
 
 /// How long clients and scheduled runs wait for a task whose node is down. It covers a restart of a switch or a daemon, and

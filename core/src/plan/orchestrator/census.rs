@@ -4,7 +4,11 @@
 //! slots is dirty, so the census then matches the store.
 
 use super::{drain::DrainSlots, job::JobSlots, replicated::ReplicaSlots, tasks::slot_tasks};
-use crate::{model::{Service, Slot}, store::{StoreView}, plan::{updater::UpdateProgress}};
+use crate::{
+    model::{Service, Slot},
+    plan::updater::UpdateProgress,
+    store::StoreView,
+};
 use std::collections::BTreeSet;
 
 /// Debug builds verify the census of a service with at most this many tasks.

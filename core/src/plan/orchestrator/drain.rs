@@ -9,7 +9,11 @@ use super::{
     slot,
     tasks::{create, is_unplaceable, slot_tasks},
 };
-use crate::{plan::{canary, draft::Draft, restart, updater}, model::{Mode, REMOVE_AT_END, Service, Slot, Task, TaskState, Timestamp, UpdateOrder}, store::{StoreView}};
+use crate::{
+    model::{Mode, REMOVE_AT_END, Service, Slot, Task, TaskState, Timestamp, UpdateOrder},
+    plan::{canary, draft::Draft, restart, updater},
+    store::StoreView,
+};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Longest wait for a replacement to reach its next state. Allows for a large image or a slow first health check.

@@ -6,7 +6,15 @@ use super::{
     sharing,
     tasks::{TaskNode, task_node},
 };
-use crate::{plan::{allocator::reserved, node_health}, model::{constraint, Availability, NODE_DOWN, Slot, Task}, data::{host_paths, volumes::{holds, writers}}, store::{StoreView, held_by_task}};
+use crate::{
+    data::{
+        host_paths,
+        volumes::{holds, writers},
+    },
+    model::{Availability, NODE_DOWN, Slot, Task, constraint},
+    plan::{allocator::reserved, node_health},
+    store::{StoreView, held_by_task},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Eviction {

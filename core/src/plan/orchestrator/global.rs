@@ -3,7 +3,11 @@
 //! Their tasks are created with a node; the scheduler only checks that they fit there.
 
 use super::tasks::is_unschedulable;
-use crate::{model::{constraint, NodeId, Service, Slot}, store::{StoreView}, data::{volumes::holds}};
+use crate::{
+    data::volumes::holds,
+    model::{NodeId, Service, Slot, constraint},
+    store::StoreView,
+};
 
 /// Returns whether the service should get a task on this node. A paused node gets no new tasks.
 pub(crate) fn is_eligible(view: &StoreView, service: &Service, node: &NodeId) -> bool {

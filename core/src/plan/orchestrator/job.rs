@@ -9,7 +9,11 @@ use super::{
     slot::{SlotState, state_of},
     tasks::{InheritedState, create, is_live, is_stopping, slot_tasks, stop},
 };
-use crate::{plan::{draft::Draft}, model::{DesiredState, Mode, Service, Slot, Task}, store::{StoreView}};
+use crate::{
+    model::{DesiredState, Mode, Service, Slot, Task},
+    plan::draft::Draft,
+    store::StoreView,
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Maximum number of tasks that a slot keeps for the logs of recent runs, which may have been retried often.

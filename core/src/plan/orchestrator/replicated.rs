@@ -8,7 +8,11 @@ use super::{
     slot::{SlotState, slot_state, state_of},
     tasks::{InheritedState, create, for_each_replica, is_live, slot_tasks, stop},
 };
-use crate::{plan::{canary, draft::Draft}, model::{DesiredState, NodeId, Service, Slot, Task, TaskState}, store::{StoreView}};
+use crate::{
+    model::{DesiredState, NodeId, Service, Slot, Task, TaskState},
+    plan::{canary, draft::Draft},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

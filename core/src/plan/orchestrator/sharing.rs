@@ -8,7 +8,15 @@ use super::{
     drain,
     tasks::{TaskNode, is_live, task_node},
 };
-use crate::{plan::{draft::Draft, waiting}, model::{Availability, NodeId, RestartCondition, SCALED_TO_ZERO, Service, Slot, StandaloneSpec, Task, TaskId, TaskState, Timestamp, WaitCode, service_of_container, task_of_container}, store::{StoreView, user_scope::stack_name}, data::{volumes::{self, owners::has_prefix}}};
+use crate::{
+    data::volumes::{self, owners::has_prefix},
+    model::{
+        Availability, NodeId, RestartCondition, SCALED_TO_ZERO, Service, Slot, StandaloneSpec, Task, TaskId,
+        TaskState, Timestamp, WaitCode, service_of_container, task_of_container,
+    },
+    plan::{draft::Draft, waiting},
+    store::{StoreView, user_scope::stack_name},
+};
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 /// Returns the name of the service whose namespaces the task shares.

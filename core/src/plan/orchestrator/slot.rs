@@ -18,7 +18,23 @@ use super::{
         stop,
     },
 };
-use crate::{plan::{allocator::AddressesExhausted, canary, dependencies::recovery, draft::Draft, reaper, restart::{self, RestartDecision}, updater, waiting}, model::{DesiredState, RestartCondition, RestartHistory, RestartPolicy, Service, Slot, Task, TaskState, Timestamp, UpdateOrder, UpdateState, WaitCode}, store::{StoreView}, data::{volumes}};
+use crate::{
+    data::volumes,
+    model::{
+        DesiredState, RestartCondition, RestartHistory, RestartPolicy, Service, Slot, Task, TaskState,
+        Timestamp, UpdateOrder, UpdateState, WaitCode,
+    },
+    plan::{
+        allocator::AddressesExhausted,
+        canary,
+        dependencies::recovery,
+        draft::Draft,
+        reaper,
+        restart::{self, RestartDecision},
+        updater, waiting,
+    },
+    store::StoreView,
+};
 use std::{sync::Arc, time::Duration};
 
 /// Interval for checking conditions whose changes do not wake this slot, such as whether another service's task

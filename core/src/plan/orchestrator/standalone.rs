@@ -9,7 +9,11 @@ use super::{
     slot::{SlotState, slot_state},
     tasks::{InheritedState, create, is_live, slot_tasks, stop},
 };
-use crate::{plan::{draft::Draft}, model::{DesiredState, Mode, Service, Slot, StandaloneSpec, Task}, store::{StoreView}};
+use crate::{
+    model::{DesiredState, Mode, Service, Slot, StandaloneSpec, Task},
+    plan::draft::Draft,
+    store::StoreView,
+};
 use std::sync::Arc;
 
 /// The only slot of a standalone container.

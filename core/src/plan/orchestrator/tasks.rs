@@ -4,7 +4,20 @@
 //! slot does not run two containers at once.
 
 use super::{sharing, slot};
-use crate::{plan::{allocator::{AddressesExhausted, lagging_node_message, reserved}, canary, dependencies::recovery, draft::Draft, node_health, waiting}, model::{DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service, Slot, StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner}, store::{StoreView}};
+use crate::{
+    model::{
+        DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service, Slot,
+        StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
+    },
+    plan::{
+        allocator::{AddressesExhausted, lagging_node_message, reserved},
+        canary,
+        dependencies::recovery,
+        draft::Draft,
+        node_health, waiting,
+    },
+    store::StoreView,
+};
 use std::sync::Arc;
 
 /// Returns whether the task should run, now or later.

@@ -7,7 +7,11 @@
 //! its first round ends.
 
 use super::{sessions::is_watched, watched_nodes};
-use crate::{plan::{allocator::TableProgress, dispatcher::Position}, model::{NodeId, Timestamp}, store::{StoreView}};
+use crate::{
+    model::{NodeId, Timestamp},
+    plan::{allocator::TableProgress, dispatcher::Position},
+    store::StoreView,
+};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]

@@ -5,7 +5,18 @@
 //! deterministic.
 
 use super::{ChangeSource, awaiting::DependencyWaits, backlog::Backlog, sessions::is_watched};
-use crate::{plan::{allocator::AddressesExhausted, dependencies, draft::TaskChange, orchestrator::{census::Census, global, sharing, slot, tasks::is_live}, scheduler::Scheduler}, model::{Mode, NetworkId, Node, NodeId, REMOVE_AT_END, Service, ServiceId, Slot, Task, Timestamp}, store::{AddressHolder, Event, EventKind, Object, StoreView, held_by_task}, data::{volumes::writers}};
+use crate::{
+    data::volumes::writers,
+    model::{Mode, NetworkId, Node, NodeId, REMOVE_AT_END, Service, ServiceId, Slot, Task, Timestamp},
+    plan::{
+        allocator::AddressesExhausted,
+        dependencies,
+        draft::TaskChange,
+        orchestrator::{census::Census, global, sharing, slot, tasks::is_live},
+        scheduler::Scheduler,
+    },
+    store::{AddressHolder, Event, EventKind, Object, StoreView, held_by_task},
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An object to mark dirty at a given time.

@@ -4,7 +4,11 @@
 //! new addresses. Meanwhile they are marked unknown: they keep their tasks and get no new ones.
 
 use super::{sessions::set_state, watched_nodes};
-use crate::{plan::{draft::Draft, liveness::Liveness}, model::{Node, NodeId, NodeState, Timestamp}, store::{Event, Object, StoreView}};
+use crate::{
+    model::{Node, NodeId, NodeState, Timestamp},
+    plan::{draft::Draft, liveness::Liveness},
+    store::{Event, Object, StoreView},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

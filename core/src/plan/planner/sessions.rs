@@ -3,7 +3,18 @@
 //! A heartbeat changes only memory, unless it brings a node back to ready. Reports wait in a bounded queue
 //! and are processed in arrival order.
 
-use crate::{plan::{dispatcher::{Position, TaskReport, report}, draft::Draft, liveness::{Liveness, LivenessVerdicts, heartbeat_period}, orchestrator::adoption, upgrade}, model::{Node, NodeDescription, NodeId, NodeState, Timestamp}, store::{node_identity, StoreView}, data::{volumes::identity}};
+use crate::{
+    data::volumes::identity,
+    model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
+    plan::{
+        dispatcher::{Position, TaskReport, report},
+        draft::Draft,
+        liveness::{Liveness, LivenessVerdicts, heartbeat_period},
+        orchestrator::adoption,
+        upgrade,
+    },
+    store::{StoreView, node_identity},
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,

@@ -4,7 +4,14 @@
 //! moves between sibling groups whose counts differ by at least two. That lowers the imbalance at their level and
 //! leaves the levels above unchanged, so the moves end.
 
-use crate::{model::{Node, NodeId, Preference, ReplicaMove, Service, Slot, TaskState, Timestamp}, plan::{orchestrator::tasks::is_live, scheduler::{Requirements, affinity::has_followers, label_value, table::NodeTable}}, store::{StoreView}};
+use crate::{
+    model::{Node, NodeId, Preference, ReplicaMove, Service, Slot, TaskState, Timestamp},
+    plan::{
+        orchestrator::tasks::is_live,
+        scheduler::{Requirements, affinity::has_followers, label_value, table::NodeTable},
+    },
+    store::StoreView,
+};
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 /// Yields each move with the ID of its destination.

@@ -3,10 +3,14 @@
 //! A rule compares domains. A domain is one node or, with `by`, all nodes that have the same value of a label.
 
 use super::rank::label_value;
-use crate::{model::{Availability, Node, NodeId, Service, Slot, Task}, plan::{orchestrator::{
+use crate::{
+    model::{Availability, Node, NodeId, Service, Slot, Task},
+    plan::orchestrator::{
         sharing,
         tasks::{TaskNode, is_live, is_stopped, task_node},
-    }}, store::{StoreView}};
+    },
+    store::StoreView,
+};
 use std::collections::BTreeSet;
 
 /// The rules for a service's next task, as of the view from which they were built.

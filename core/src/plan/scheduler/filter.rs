@@ -4,7 +4,13 @@
 //! node passes, the tasks report the filter that rejected the node that got furthest.
 
 use super::{Requirements, generic, table::NodeInfo};
-use crate::{model::{constraint::normalize_arch, CpuNanos, HostPath, NodeId, NodeState, Platform, Resources, WaitCode}, plan::{devices}, data::{host_paths}};
+use crate::{
+    data::host_paths,
+    model::{
+        CpuNanos, HostPath, NodeId, NodeState, Platform, Resources, WaitCode, constraint::normalize_arch,
+    },
+    plan::devices,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The filters, in the order in which they are applied.

@@ -10,11 +10,24 @@ use super::{
     filter::{self, Filter},
     table::NodeTable,
 };
-use crate::{plan::{canary, draft::Draft, orchestrator::{
-        drain, sharing,
-        slot::current_task,
-        tasks::{is_live, slot_tasks, stop},
-    }, rebalancer, updater}, model::{Affinity, DesiredState, Node, NodeId, RevisionKey, Service, ServiceId, Slot, StackId, Task, Timestamp, UpdateOrder}, store::{StoreView}, data::{volumes::{self, holds, usage}}};
+use crate::{
+    data::volumes::{self, holds, usage},
+    model::{
+        Affinity, DesiredState, Node, NodeId, RevisionKey, Service, ServiceId, Slot, StackId, Task,
+        Timestamp, UpdateOrder,
+    },
+    plan::{
+        canary,
+        draft::Draft,
+        orchestrator::{
+            drain, sharing,
+            slot::current_task,
+            tasks::{is_live, slot_tasks, stop},
+        },
+        rebalancer, updater,
+    },
+    store::StoreView,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Limits of one search: the replicas of the related services, the nodes tried for one replica, and the moves tried.

@@ -1,7 +1,16 @@
 //! The node requirements of one revision's tasks, computed once per group by the scheduler and by `explain`.
 
 use super::{affinity::AffinityRules, generic::GenericReservations};
-use crate::{model::{constraint::{self, Constraint}, container_fields, CdiDevices, ContainerSpec, Platform, PortMode, Preference, PublishedPort, Resources, Revision, RevisionKey}, data::{host_paths, volumes}, store::{StoreView}};
+use crate::{
+    data::{host_paths, volumes},
+    model::{
+        CdiDevices, ContainerSpec, Platform, PortMode, Preference, PublishedPort, Resources, Revision,
+        RevisionKey,
+        constraint::{self, Constraint},
+        container_fields,
+    },
+    store::StoreView,
+};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug)]

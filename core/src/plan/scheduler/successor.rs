@@ -8,7 +8,15 @@ use super::{
     filter::{self, Filter},
     table::NodeInfo,
 };
-use crate::{plan::{draft::Draft, orchestrator::tasks::{is_live, is_stopping, stop}}, model::{DesiredState, Task, TaskId, TaskState}, store::{StoreView}, data::{volumes}};
+use crate::{
+    data::volumes,
+    model::{DesiredState, Task, TaskId, TaskState},
+    plan::{
+        draft::Draft,
+        orchestrator::tasks::{is_live, is_stopping, stop},
+    },
+    store::StoreView,
+};
 use std::sync::Arc;
 
 impl Scheduler {

@@ -5,7 +5,14 @@
 //! does not scan all of them.
 
 use super::{Requirements, filter, generic, requirements::host_ports};
-use crate::{plan::{allocator::host_ips_overlap, orchestrator::tasks::is_live, restart}, model::{Bytes, CpuNanos, GenericResources, Node, NodeId, Protocol, PublishedPort, Resources, RevisionKey, ServiceId, TaskId, TaskState, Timestamp}, store::{StoreView}};
+use crate::{
+    model::{
+        Bytes, CpuNanos, GenericResources, Node, NodeId, Protocol, PublishedPort, Resources, RevisionKey,
+        ServiceId, TaskId, TaskState, Timestamp,
+    },
+    plan::{allocator::host_ips_overlap, orchestrator::tasks::is_live, restart},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,

@@ -6,7 +6,12 @@ use super::{
     regroup::{Group, requirements_without_rules},
     table::NodeTable,
 };
-use crate::{model::{Node, NodeId, Service, Timestamp}, plan::{orchestrator::{sharing, tasks::is_live}}, store::{StoreView}, data::{volumes::{self, usage::DataUser}}};
+use crate::{
+    data::volumes::{self, usage::DataUser},
+    model::{Node, NodeId, Service, Timestamp},
+    plan::orchestrator::{sharing, tasks::is_live},
+    store::StoreView,
+};
 
 /// The replicas that move with some volumes.
 #[derive(Debug)]

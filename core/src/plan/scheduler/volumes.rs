@@ -8,7 +8,14 @@ use super::{
     mark_pending,
     table::{NodeInfo, NodeTable},
 };
-use crate::{model::{constraint, Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode}, plan::{draft::Draft, orchestrator::sharing}, store::{StoreView}, data::{volumes::{self, DataLocation, creation, holds, unclaimed}}};
+use crate::{
+    data::volumes::{self, DataLocation, creation, holds, unclaimed},
+    model::{
+        Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode, constraint,
+    },
+    plan::{draft::Draft, orchestrator::sharing},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

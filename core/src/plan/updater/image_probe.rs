@@ -4,10 +4,16 @@
 //! replaces the slots that run nothing, such as the one that failed. A task that a node has prepared proves the images.
 
 use super::stage::Stage;
-use crate::{model::{Service, Slot, Task, TaskId, TaskState, UpdateState, UpdateStatus}, plan::{orchestrator::{
-        census::set_member,
-        tasks::{is_live, is_unplaceable},
-    }, restart}};
+use crate::{
+    model::{Service, Slot, Task, TaskId, TaskState, UpdateState, UpdateStatus},
+    plan::{
+        orchestrator::{
+            census::set_member,
+            tasks::{is_live, is_unplaceable},
+        },
+        restart,
+    },
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The slots of an automatic rollback, grouped by what they show about its images.

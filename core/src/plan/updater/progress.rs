@@ -7,7 +7,14 @@ use super::{
     image_probe::ImageProbe,
     stage::{SlotProgress, Stage, Urgency, is_pinned_to_unschedulable_nodes},
 };
-use crate::{model::{FailureAction, NodeId, RevisionKey, Service, Slot, Task, TaskId, Timestamp, UpdateConfig}, plan::{orchestrator::{census::set_member, slot::is_updating}, scheduler::Requirements}, store::{StoreView}};
+use crate::{
+    model::{FailureAction, NodeId, RevisionKey, Service, Slot, Task, TaskId, Timestamp, UpdateConfig},
+    plan::{
+        orchestrator::{census::set_member, slot::is_updating},
+        scheduler::Requirements,
+    },
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

@@ -3,14 +3,25 @@
 //! Only the tasks created after the slot's last task of another revision count as new.
 
 use super::image_probe::ProbeRole;
-use crate::{model::{DesiredState, NodeId, RestartCondition, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateConfig, UpdateStatus}, plan::{orchestrator::{
-        global,
-        slot::{SlotState, current_task, is_desired, state_of},
-        tasks::{
-            awaits_dependencies, has_unschedulable_node, is_live, is_stopped, is_unplaceable,
-            is_unschedulable,
+use crate::{
+    data::volumes,
+    model::{
+        DesiredState, NodeId, RestartCondition, Service, Slot, Task, TaskId, TaskState, Timestamp,
+        UpdateConfig, UpdateStatus,
+    },
+    plan::{
+        orchestrator::{
+            global,
+            slot::{SlotState, current_task, is_desired, state_of},
+            tasks::{
+                awaits_dependencies, has_unschedulable_node, is_live, is_stopped, is_unplaceable,
+                is_unschedulable,
+            },
         },
-    }, restart}, store::{StoreView}, data::{volumes}};
+        restart,
+    },
+    store::StoreView,
+};
 use std::sync::Arc;
 
 /// The part that one slot plays in an update.

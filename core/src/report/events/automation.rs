@@ -1,7 +1,7 @@
 //! Derives the events of scheduled runs, autoscaling and rebalancing. Each has a `reason`.
 
 use super::{EventAction, derive::Attributes};
-use crate::{model::{calendar::format_utc, AutomationStatus, JobStatus, RebalanceStatus, RunState}};
+use crate::model::{AutomationStatus, JobStatus, RebalanceStatus, RunState, calendar::format_utc};
 
 pub(super) fn actions(old: &AutomationStatus, new: &AutomationStatus) -> Vec<(EventAction, Attributes)> {
     let mut actions = job_actions(&old.job, &new.job);

@@ -1,6 +1,13 @@
 //! Explains a service's schedule, replica count and placement, for `service why`.
 
-use crate::{model::{calendar::format_utc, Affinity, AutomationSpec, AutoscaleSpec, JobSchedule, JobStatus, Service, Timestamp, WallTime}, plan::{orchestrator::tasks::is_live, rebalancer, scheduler::affinity::AffinityRules}, store::{StoreView}};
+use crate::{
+    model::{
+        Affinity, AutomationSpec, AutoscaleSpec, JobSchedule, JobStatus, Service, Timestamp, WallTime,
+        calendar::format_utc,
+    },
+    plan::{orchestrator::tasks::is_live, rebalancer, scheduler::affinity::AffinityRules},
+    store::StoreView,
+};
 use std::collections::BTreeMap;
 
 /// Maximum number of nodes that are listed.

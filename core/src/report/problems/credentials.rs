@@ -1,7 +1,10 @@
 //! Certificates that cannot be obtained, and certificates and tokens that are about to expire.
 
 use super::{Observations, Problem, Subject};
-use crate::{model::{calendar::format_utc, CredentialKind, NodeState, User, WallTime}, store::{StoreView}};
+use crate::{
+    model::{CredentialKind, NodeState, User, WallTime, calendar::format_utc},
+    store::StoreView,
+};
 use std::time::Duration;
 
 /// The longest notice of an expiry. Something short-lived gets the last sixth of its life, well after an ACME renewal.

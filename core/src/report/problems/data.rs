@@ -1,7 +1,12 @@
 //! Missing or split data, second writers, and backups that fail or are late.
 
 use super::{Problem, Subject};
-use crate::{model::{calendar::format_utc, BackupStatus, Node, NodeState}, request::{second_writers}, store::{StoreView}, data::{volumes::{self, backups, identity}}};
+use crate::{
+    data::volumes::{self, backups, identity},
+    model::{BackupStatus, Node, NodeState, calendar::format_utc},
+    request::second_writers,
+    store::StoreView,
+};
 
 pub(super) fn all(view: &StoreView) -> Vec<Problem> {
     let cluster = view.cluster().filter(|it| it.spec.backup.is_some());

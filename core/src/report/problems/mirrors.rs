@@ -1,7 +1,13 @@
 //! Mirrors that are not in sync, could not fail over, or are nearly full.
 
 use super::{Problem, Subject};
-use crate::{data::{mirror::{self, status}, volumes::holds::is_lost}, store::{StoreView}};
+use crate::{
+    data::{
+        mirror::{self, status},
+        volumes::holds::is_lost,
+    },
+    store::StoreView,
+};
 
 const FULL_PERCENT: u32 = 80;
 

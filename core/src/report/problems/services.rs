@@ -1,11 +1,21 @@
 //! The problems of a service: missing replicas, crash loops, stopped updates, and failed or hung jobs.
 
 use super::{Problem, Subject};
-use crate::{report::{explain}, plan::{job_runs::REPLACED_BY, orchestrator::{
-        job::is_between_runs,
-        slot::{SlotState, is_desired, state_of},
-        tasks::{is_live, is_unplaceable},
-    }, restart}, model::{Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode}, request::{second_writers}, store::{StoreView}};
+use crate::{
+    model::{Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
+    plan::{
+        job_runs::REPLACED_BY,
+        orchestrator::{
+            job::is_between_runs,
+            slot::{SlotState, is_desired, state_of},
+            tasks::{is_live, is_unplaceable},
+        },
+        restart,
+    },
+    report::explain,
+    request::second_writers,
+    store::StoreView,
+};
 use std::{sync::Arc, time::Duration};
 
 /// A task that has not reached its next state in this time has stalled. It allows for a large image.

@@ -3,7 +3,14 @@
 //! The patterns have no `..`, so a new field does not compile until it is classified here.
 
 use super::{Verdict, forbidden};
-use crate::{model::{ContainerSpec, ENABLE_ICC, ENCRYPTED, Labels, MTU_OPTION, MountSource, NetworkMode, NetworkSpec, PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, STACK_LABEL, Sandbox}, request::{privileges::first_privilege}, data::{volumes::owners::has_options}};
+use crate::{
+    data::volumes::owners::has_options,
+    model::{
+        ContainerSpec, ENABLE_ICC, ENCRYPTED, Labels, MTU_OPTION, MountSource, NetworkMode, NetworkSpec,
+        PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, STACK_LABEL, Sandbox,
+    },
+    request::privileges::first_privilege,
+};
 
 /// The options of a tmpfs that cannot turn it into another kind of mount.
 const TMPFS_OPTIONS: [&str; 15] = [

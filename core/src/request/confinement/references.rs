@@ -6,7 +6,19 @@ use super::{
     Confinement, Verdict, forbidden,
     options::{self, reject_any},
 };
-use crate::{model::{AutomationSpec, ContainerSpec, HttpRoute, Payload, PayloadKind, PortGrant, PublishedPort, Revision, RoutingSpec, Service, ServiceId, ServiceSpec, SharedKind, StackId, TaskSpec, UserRights, project_digest, syntax::route::HttpUrl}, routing::{routes}, store::{StoreView, user_scope::{payload_stack, stack_name}}, data::{volumes::owners::{VolumeClaim, has_prefix}}};
+use crate::{
+    data::volumes::owners::{VolumeClaim, has_prefix},
+    model::{
+        AutomationSpec, ContainerSpec, HttpRoute, Payload, PayloadKind, PortGrant, PublishedPort, Revision,
+        RoutingSpec, Service, ServiceId, ServiceSpec, SharedKind, StackId, TaskSpec, UserRights,
+        project_digest, syntax::route::HttpUrl,
+    },
+    routing::routes,
+    store::{
+        StoreView,
+        user_scope::{payload_stack, stack_name},
+    },
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An index of the services that existed before the request.

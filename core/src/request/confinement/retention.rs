@@ -4,7 +4,11 @@
 //! policy that reaches a volume through a new mount, a stack's default or another stack.
 
 use super::{Verdict, forbidden};
-use crate::{model::{BackupPolicy, ClusterVolume, Retention}, store::{StoreView}, data::{volumes::coverage::{Coverage, CoveredData}}};
+use crate::{
+    data::volumes::coverage::{Coverage, CoveredData},
+    model::{BackupPolicy, ClusterVolume, Retention},
+    store::StoreView,
+};
 use std::time::Duration;
 
 /// The shortest period of each retention rule in hours, in the order of `counts`.

@@ -1,7 +1,13 @@
 //! Validates schedules, autoscaling, rebalancing, and the affinity rules of one service.
 
 use super::{FieldErrors, MAX_NAME_BYTES};
-use crate::{model::{calendar::CalendarError, constraint::is_label, Affinity, AutomationSpec, AutoscaleSpec, CpuNanos, CronSchedule, ModeKind, REMOVE_AT_END, ServiceSpec}, request::{limits::MAX_REPLICAS}};
+use crate::{
+    model::{
+        Affinity, AutomationSpec, AutoscaleSpec, CpuNanos, CronSchedule, ModeKind, REMOVE_AT_END,
+        ServiceSpec, calendar::CalendarError, constraint::is_label,
+    },
+    request::limits::MAX_REPLICAS,
+};
 use std::{collections::BTreeMap, time::Duration};
 
 /// Maximum number of names in a service's affinity rules. Every placement examines all of them.

@@ -1,7 +1,13 @@
 //! Validates backup stores, policies and hooks.
 
 use super::{FieldErrors, MAX_NAME_BYTES, MAX_TEXT_BYTES, automation, hooks, names};
-use crate::{model::{BackupHooks, BackupPolicy, BackupStore, MAX_HOST_PATH_BYTES, S3Bucket, StackSpec, StoreLocation, syntax::backup::Excludes}, request::{rejection::FieldError}};
+use crate::{
+    model::{
+        BackupHooks, BackupPolicy, BackupStore, MAX_HOST_PATH_BYTES, S3Bucket, StackSpec, StoreLocation,
+        syntax::backup::Excludes,
+    },
+    request::rejection::FieldError,
+};
 use std::{net::Ipv4Addr, time::Duration};
 
 /// The shortest interval between scheduled backups. The leader examines the schedules once a second.

@@ -6,7 +6,14 @@ use super::{
     FieldErrors, MAX_GENERIC_KINDS, MAX_NAME_BYTES, MAX_TEXT_BYTES, capabilities, hooks, is_generic_kind,
     labels, names, network, payload,
 };
-use crate::{plan::{devices::is_device_name}, model::{BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, GpuChoice, GpuRequest, HealthCheck, HealthTest, IpcMode, Labels, LogSpec, Mount, MountSource, Propagation, ServiceSpec, TaskSpec, seccomp}};
+use crate::{
+    model::{
+        BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, GpuChoice, GpuRequest, HealthCheck,
+        HealthTest, IpcMode, Labels, LogSpec, Mount, MountSource, Propagation, ServiceSpec, TaskSpec,
+        seccomp,
+    },
+    plan::devices::is_device_name,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,

@@ -92,7 +92,10 @@ fn pem_body(pem: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{model::{ClusterSpec, ClusterStatus, ExternalCa}, request::{validate}};
+    use crate::{
+        model::{ClusterSpec, ClusterStatus, ExternalCa},
+        request::validate,
+    };
 
     const URL: &str = "https://ca.example.com/api/v1/cfssl/sign";
 

@@ -6,7 +6,13 @@ mod owned;
 mod ranges;
 
 use super::{FieldErrors, labels, names};
-use crate::{model::{AddressPools, ContainerSpec, DnsSpec, ENCRYPTED, INGRESS, MTU_OPTION, NetworkDriver, NetworkMode, NetworkSpec, NetworkUse, TaskSpec, UnderlayConfig}, request::{rejection::FieldError}};
+use crate::{
+    model::{
+        AddressPools, ContainerSpec, DnsSpec, ENCRYPTED, INGRESS, MTU_OPTION, NetworkDriver, NetworkMode,
+        NetworkSpec, NetworkUse, TaskSpec, UnderlayConfig,
+    },
+    request::rejection::FieldError,
+};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::{
     collections::BTreeSet,

@@ -3,7 +3,10 @@
 //! The size limits are Swarm's, so anything that fits there fits here.
 
 use super::{FieldErrors, labels, names};
-use crate::{model::{PayloadContent, PayloadKind, PayloadSpec, PayloadUse}, store::{registry::login_registry}};
+use crate::{
+    model::{PayloadContent, PayloadKind, PayloadSpec, PayloadUse},
+    store::registry::login_registry,
+};
 use std::collections::BTreeSet;
 
 /// Swarm's size limits. Every manager keeps all payloads in memory.

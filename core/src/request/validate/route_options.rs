@@ -1,7 +1,10 @@
 //! Validates the headers and limits of a route, and the cluster's settings for load balancers and DNS-01.
 
 use super::FieldErrors;
-use crate::{model::{HttpRoute, PathMatch, RoutingOptions, syntax::route::{is_host_name, is_request_target}}};
+use crate::model::{
+    HttpRoute, PathMatch, RoutingOptions,
+    syntax::route::{is_host_name, is_request_target},
+};
 use std::{net::SocketAddr, ops::RangeInclusive, time::Duration};
 
 /// With these limits, the time for a whole burst fits the rate limiter's 64 bits of nanoseconds.

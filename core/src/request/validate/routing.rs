@@ -1,7 +1,17 @@
 //! Validates routes, canaries, network probes and the cluster's routing settings.
 
 use super::FieldErrors;
-use crate::{model::{constraint::Constraint, ANY_HOST, Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, NetworkProbe, PathMatch, PortSource, RoutingSettings, ServiceSpec, syntax::route::{HttpUrl, is_host_name, is_request_target, parse_htpasswd}}, request::{limits::encoded_bytes}, routing::{routes::{MAX_ROUTES, dashboard_route}}, data::{volumes::is_node_local}};
+use crate::{
+    data::volumes::is_node_local,
+    model::{
+        ANY_HOST, Addresses, CanarySpec, HttpRoute, Mode, MountSource, NetworkMode, NetworkProbe, PathMatch,
+        PortSource, RoutingSettings, ServiceSpec,
+        constraint::Constraint,
+        syntax::route::{HttpUrl, is_host_name, is_request_target, parse_htpasswd},
+    },
+    request::limits::encoded_bytes,
+    routing::routes::{MAX_ROUTES, dashboard_route},
+};
 use std::time::Duration;
 
 /// Maximum size of a service's routes or of the cluster's settings. Every node receives them.

@@ -1,7 +1,7 @@
 //! Validates a container's cgroup settings, system paths and unset variables.
 
 use super::{FieldErrors, names};
-use crate::{request::{limits::MAX_ITEMS}, model::{ContainerSpec}};
+use crate::{model::ContainerSpec, request::limits::MAX_ITEMS};
 use std::ops::RangeInclusive;
 
 /// The kernel's range of CPU periods, in microseconds.

@@ -4,7 +4,16 @@
 //! Dependencies need not exist: a missing one is ignored.
 
 use super::{FieldErrors, automation, container, labels, names, names::MAX_NAME, routing};
-use crate::{plan::{allocator::host_ips_overlap}, model::{constraint::{Constraint, ParseConstraintError}, Addresses, FailureAction, Mode, NetworkMode, PortMode, Preference, Protocol, PublishedPort, RestartPolicy, ServiceSpec, StandaloneSpec, UpdateConfig, templates}, request::{limits, rejection::FieldError}};
+use crate::{
+    model::{
+        Addresses, FailureAction, Mode, NetworkMode, PortMode, Preference, Protocol, PublishedPort,
+        RestartPolicy, ServiceSpec, StandaloneSpec, UpdateConfig,
+        constraint::{Constraint, ParseConstraintError},
+        templates,
+    },
+    plan::allocator::host_ips_overlap,
+    request::{limits, rejection::FieldError},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,

@@ -4,7 +4,10 @@
 //! accident.
 
 use super::{FieldErrors, backup, cycles::Components, names, network, payload, service::body};
-use crate::{request::{limits, rejection::FieldError}, model::{PayloadKind, ServiceSpec, StackNetwork, StackPayload, StackSpec}};
+use crate::{
+    model::{PayloadKind, ServiceSpec, StackNetwork, StackPayload, StackSpec},
+    request::{limits, rejection::FieldError},
+};
 
 /// Validates a stack spec. Field paths look like `services.<name>.…`.
 pub fn stack(spec: &StackSpec) -> Vec<FieldError> {

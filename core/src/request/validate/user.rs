@@ -1,6 +1,9 @@
 //! Validates a user's name and rights.
 
-use crate::{model::{UserRights, UserRole}, request::{rejection::{Rejection, RejectionCode}}};
+use crate::{
+    model::{UserRights, UserRole},
+    request::rejection::{Rejection, RejectionCode},
+};
 
 /// Maximum number of a user's patterns, port ranges and shared objects together. Every call examines them.
 const MAX_GRANTS: usize = 256;

@@ -3,7 +3,7 @@
 //! Only that one value is touched, because a domain and its wildcard share the record's name.
 
 use super::secret_text;
-use crate::{driver::DriverHandle, leader::{hooks}};
+use crate::{driver::DriverHandle, leader::hooks};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hickory_proto::{
     op::{Message, ResponseCode, update_message},

@@ -6,7 +6,11 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
     sign::CertifiedKey,
 };
-use shoal_core::{model::{HostCertificate, HttpRoute, IssuedCertificate, SecretText, WallTime, syntax::decode}, routing::{routes}, store::{StoreView}};
+use shoal_core::{
+    model::{HostCertificate, HttpRoute, IssuedCertificate, SecretText, WallTime, syntax::decode},
+    routing::routes,
+    store::StoreView,
+};
 use std::collections::BTreeMap;
 
 /// Returns the state of each routed host's certificate, without private keys.

@@ -13,7 +13,12 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use shoal_core::{error_chain, routing::{certificates::OrderReport}, model::{AcmeOrder, HostCertificate, RoutingSettings, SecretText}, request::{Request, RoutingChange}};
+use shoal_core::{
+    error_chain,
+    model::{AcmeOrder, HostCertificate, RoutingSettings, SecretText},
+    request::{Request, RoutingChange},
+    routing::certificates::OrderReport,
+};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::Mutex,

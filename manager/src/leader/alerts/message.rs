@@ -1,7 +1,10 @@
 //! Renders a notification as text and as JSON.
 
 use serde_json::{Value, json};
-use shoal_core::{report::{alerts::Notification, problems::Problem}, store::{StoreView}};
+use shoal_core::{
+    report::{alerts::Notification, problems::Problem},
+    store::StoreView,
+};
 use std::collections::BTreeSet;
 
 /// ntfy turns a message of more than 4,096 bytes into an attachment, and Slack splits one.

@@ -11,7 +11,11 @@ use crate::{
     storage::free_bytes,
 };
 use shoal_api::{convert::error_details, v1};
-use shoal_core::{model::{NodeId, is_project_image}, data::{needs::{self, NeededImage}}, store::{StoreView}};
+use shoal_core::{
+    data::needs::{self, NeededImage},
+    model::{NodeId, is_project_image},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, io,

@@ -4,8 +4,16 @@
 //! leadership.
 
 use super::{ClusterBackups, Trigger, writable_store};
-use crate::{driver::wall_now, leader::{LeaderTask, supervise}};
-use shoal_core::{error_chain, data::{backup_schedule::CHECK_PERCENT}, model::{BackupPolicy, BackupStatus, BackupStore, CLUSTER_REPOSITORY}, request::{BackupReport}};
+use crate::{
+    driver::wall_now,
+    leader::{LeaderTask, supervise},
+};
+use shoal_core::{
+    data::backup_schedule::CHECK_PERCENT,
+    error_chain,
+    model::{BackupPolicy, BackupStatus, BackupStore, CLUSTER_REPOSITORY},
+    request::BackupReport,
+};
 use shoal_data_protocol::Job;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;

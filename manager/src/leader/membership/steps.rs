@@ -3,7 +3,11 @@
 //! The code is pure. The state machine rejects a step that is not possible now; the next one may still
 //! succeed.
 
-use shoal_core::{model::{NodeId, Role}, request::{rejection::{Rejection, RejectionCode}}, store::{StoreView}};
+use shoal_core::{
+    model::{NodeId, Role},
+    request::rejection::{Rejection, RejectionCode},
+    store::StoreView,
+};
 use shoal_machine::MemberProgress;
 use std::collections::BTreeSet;
 

@@ -6,7 +6,12 @@ use super::{
 };
 use crate::driver::wall_now;
 use shoal_api::v1::{self, data_job::Action, data_job_event::Event};
-use shoal_core::{model::{Backup, BackupPolicy, Consistency, OperationStep, OperationVolume}, request::{OperationProgress}, plan::{upgrade}, data::{volumes::{backups, history::History}}};
+use shoal_core::{
+    data::volumes::{backups, history::History},
+    model::{Backup, BackupPolicy, Consistency, OperationStep, OperationVolume},
+    plan::upgrade,
+    request::OperationProgress,
+};
 
 impl Attempt<'_> {
     pub(super) async fn back_up(&self) -> Result<Vec<Backup>, AttemptError> {

@@ -10,7 +10,11 @@ use shoal_api::{
         self, data_job::Action, data_job_event::Event, data_job_request::Request, local_client::LocalClient,
     },
 };
-use shoal_core::{plan::{dispatcher::Position}, model::{DataId, NodeId, NodeState, Repository}, store::{StoreView}};
+use shoal_core::{
+    model::{DataId, NodeId, NodeState, Repository},
+    plan::dispatcher::Position,
+    store::StoreView,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};

@@ -5,10 +5,21 @@ use super::{
     jobs::{JobError, JobInput, NodeJobs},
 };
 use shoal_api::v1::{self, data_job::Action, data_job_request::Request};
-use shoal_core::{data::{backup_schedule::CHECK_PERCENT, volumes::{
-        backups, holds,
-        replacement::{STOP_ERROR, STOP_TIMEOUT},
-    }}, model::{Backup, NodeId, OperationId, OperationKind, OperationStep, OperationVolume, Repository, VolumeOperation}, request::{OperationProgress, VolumeChange}, store::{StoreView}};
+use shoal_core::{
+    data::{
+        backup_schedule::CHECK_PERCENT,
+        volumes::{
+            backups, holds,
+            replacement::{STOP_ERROR, STOP_TIMEOUT},
+        },
+    },
+    model::{
+        Backup, NodeId, OperationId, OperationKind, OperationStep, OperationVolume, Repository,
+        VolumeOperation,
+    },
+    request::{OperationProgress, VolumeChange},
+    store::StoreView,
+};
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},

@@ -10,10 +10,17 @@ use crate::routing::connect_to_node;
 use shoal_api::v1::{
     self, data_job::Action, data_job_event::Event, data_job_request::Request, local_client::LocalClient,
 };
-use shoal_core::{data::{host_paths, volumes::{
-        self,
-        replacement::{Action as Next, Ending, Job, Replacement},
-    }}, model::{HostPath, NodeId, VolumeOperation}, store::{StoreView}};
+use shoal_core::{
+    data::{
+        host_paths,
+        volumes::{
+            self,
+            replacement::{Action as Next, Ending, Job, Replacement},
+        },
+    },
+    model::{HostPath, NodeId, VolumeOperation},
+    store::StoreView,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,

@@ -6,10 +6,13 @@ use super::{
     site::{Known, Site},
 };
 use shoal_api::{call::Connection, v1};
-use shoal_core::{data::{mirror::{
+use shoal_core::{
+    data::mirror::{
         protocol::{self, Action, Disk, Link, Observation, PATIENCE, Step},
         record::Proposal,
-    }}, model::{CopyReport, CopyState, Handover, Mirror}};
+    },
+    model::{CopyReport, CopyState, Handover, Mirror},
+};
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,

@@ -9,7 +9,10 @@ use super::{
 };
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use shoal_agent_runtime::volumes::{VolumeError, VolumeSpec};
-use shoal_core::{data::{mirror::record::Proposal}, model::{Mirror, MirrorPhase}};
+use shoal_core::{
+    data::mirror::record::Proposal,
+    model::{Mirror, MirrorPhase},
+};
 use shoal_data_protocol::{Command, DataProcess, Event, Job};
 use std::{
     io::{self, Error},

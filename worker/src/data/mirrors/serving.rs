@@ -6,10 +6,14 @@ use super::{
     site::{self, Known, Site},
 };
 use shoal_agent_runtime::volumes::VolumeSpec;
-use shoal_core::{error_chain, data::{mirror::{
+use shoal_core::{
+    data::mirror::{
         protocol::{Disk, Link},
         record::Proposal,
-    }}, model::{CopyState, Handover, Mirror, MirrorPhase}};
+    },
+    error_chain,
+    model::{CopyState, Handover, Mirror, MirrorPhase},
+};
 use shoal_drbd::Resource;
 use std::{
     io::{self, Error},

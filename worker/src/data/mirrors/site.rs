@@ -6,7 +6,10 @@ use shoal_agent_runtime::{
     ContainerId, ContainerState, DataUser, KillError, Runtime, Signal,
     volumes::{DataPlace, VolumeSpec},
 };
-use shoal_core::{data::{mirror::protocol::Action}, model::{Mirror, NodeId}};
+use shoal_core::{
+    data::mirror::protocol::Action,
+    model::{Mirror, NodeId},
+};
 use shoal_drbd::Resource;
 use std::{
     io::{self, Error},

@@ -1,11 +1,11 @@
 //! Receives the proxy's settings and credentials from a manager, and sends its reports, while a proxy is needed.
 
-use crate::session::dial::{Backoff, Dial};
-use crate::session::membership::Membership;
 use crate::network::RoutedServices;
 use crate::session::Contact;
+use crate::session::dial::{Backoff, Dial};
+use crate::session::membership::Membership;
 use shoal_api::v1::{self, proxy_config_change::Change, routing_client::RoutingClient};
-use shoal_core::{error_chain, routing::{routes::ProxyConfig}};
+use shoal_core::{error_chain, routing::routes::ProxyConfig};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;

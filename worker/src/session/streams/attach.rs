@@ -5,8 +5,8 @@
 
 use super::exec::{RUNTIME_FAILED, send_chunk, send_exit, terminal_size};
 use super::{Disconnected, Incoming, OpenStream, TaskStreams};
-use crate::session::board::PostedReport;
 use crate::local::events::NodeEvents;
+use crate::session::board::PostedReport;
 use futures::StreamExt;
 use shoal_agent_runtime::{
     AttachControl, AttachError, AttachSession, AttachSpec, AttachStream, ContainerId, ExecStdin, Runtime,

@@ -3,9 +3,9 @@
 //! Such a crash can leave a report for an unassigned task, an untracked log, or a container without a task.
 
 use super::Supervisor;
-use crate::tasks::assignment::AssignedTask;
 use crate::clock;
 use crate::crash;
+use crate::tasks::assignment::AssignedTask;
 use crate::tasks::name::{container_in, task_of};
 use crate::tasks::runtime::TaskRuntime;
 use shoal_agent_runtime::ContainerId;

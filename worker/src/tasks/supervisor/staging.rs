@@ -30,8 +30,8 @@ pub(super) fn commit(set: &mut AssignmentSet, staged: AssignmentSet, touched: &C
 mod tests {
     use super::*;
     use crate::testing::{assigned, network::at};
-    use shoal_core::plan::dispatcher::TablesDiff;
     use shoal_core::model::DesiredState;
+    use shoal_core::plan::dispatcher::TablesDiff;
 
     #[test]
     fn copies_only_affected_tasks_and_equals_a_direct_update() {

@@ -4,8 +4,8 @@
 
 use super::outcome::TaskOutcome;
 use super::{AttachFailure, Failure, ImageFacts, Output, Phase, StartedProcess, Step, TaskMachine};
-use shoal_core::model::{DesiredState, TaskState, WaitCode};
 use shoal_core::data::volumes::writers;
+use shoal_core::model::{DesiredState, TaskState, WaitCode};
 use std::time::{Duration, Instant};
 
 /// Delay before retrying when the network is not ready. `shoal-net` restarts within a second.
@@ -68,7 +68,9 @@ impl TaskMachine {
             return self.end(TaskOutcome::shutdown(None), now);
         }
         if self.desired < DesiredState::Running
-            && crate::tasks::translate::plugin_mounts(&self.task).next().is_some()
+            && crate::tasks::translate::plugin_mounts(&self.task)
+                .next()
+                .is_some()
         {
             self.phase = Phase::Deferred;
             return self.set_status(TaskState::Ready, "ready to start", None);

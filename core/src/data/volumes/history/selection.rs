@@ -1,7 +1,10 @@
 //! Selects the backups that a restore or a recovery installs.
 
 use super::{BackupInstant, History, Relation, epoch, instant};
-use crate::{model::{Backup, WallTime}, request::{rejection::{Rejection, RejectionCode}}};
+use crate::{
+    model::{Backup, WallTime},
+    request::rejection::{Rejection, RejectionCode},
+};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 

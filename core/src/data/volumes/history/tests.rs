@@ -1,7 +1,10 @@
 //! Tests of histories: several writers share a repository, and their clocks may be wrong.
 
 use super::*;
-use crate::{model::{ClusterId, IdGen, Retention}, request::{rejection::RejectionCode}};
+use crate::{
+    model::{ClusterId, IdGen, Retention},
+    request::rejection::RejectionCode,
+};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 

@@ -1,7 +1,10 @@
 //! Lists the mounts that may hold an application's data, and determines where their files are.
 
 use super::{Survey, SurveyedPath};
-use crate::{model::{Mount, MountSource, Service, VolumeDriver}, data::{volumes::is_node_local}};
+use crate::{
+    data::volumes::is_node_local,
+    model::{Mount, MountSource, Service, VolumeDriver},
+};
 use std::path::Path;
 
 /// Folders that belong to the host, but may contain an application's folders.

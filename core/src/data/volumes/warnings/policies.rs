@@ -5,7 +5,13 @@ use super::{
     mounts::{DataMount, external_driver},
     subject,
 };
-use crate::{model::{BackupHooks, BackupPolicy, HostPath, MountSource, Service, Slot, StackSpec, VolumeDriver, templates}, store::{StoreView, format}, data::{volumes::{backups::stack_policies, has, is_path}}};
+use crate::{
+    data::volumes::{backups::stack_policies, has, is_path},
+    model::{
+        BackupHooks, BackupPolicy, HostPath, MountSource, Service, Slot, StackSpec, VolumeDriver, templates,
+    },
+    store::{StoreView, format},
+};
 use std::{collections::BTreeSet, path::Path};
 
 /// The start of the warning about a policy for a volume that does not exist yet.

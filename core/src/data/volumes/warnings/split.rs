@@ -4,7 +4,14 @@
 //! folder keeps all their replicas together.
 
 use super::{DataReview, Survey, mounts::DataMount, subject};
-use crate::{model::{constraint, Availability, HostPath, MountSource, Node, Service, Slot}, data::{host_paths, volumes::{creation, has, identity, is_path, names, project_volumes}}, store::{StoreView}};
+use crate::{
+    data::{
+        host_paths,
+        volumes::{creation, has, identity, is_path, names, project_volumes},
+    },
+    model::{Availability, HostPath, MountSource, Node, Service, Slot, constraint},
+    store::StoreView,
+};
 use std::{collections::BTreeSet, path::Path};
 
 pub(super) fn warnings(review: &DataReview<'_>, survey: &Survey) -> Vec<String> {

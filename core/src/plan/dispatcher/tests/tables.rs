@@ -2,7 +2,11 @@
 //! are compared with the full tables, here and in the planning property tests.
 
 use super::status;
-use crate::{store::{check, ApplyOutcome, Change, Entry, Event, ObjectKey, Store}, plan::{dispatcher::*}, model::{*}};
+use crate::{
+    model::*,
+    plan::dispatcher::*,
+    store::{ApplyOutcome, Change, Entry, Event, ObjectKey, Store, check},
+};
 use std::collections::BTreeMap;
 
 struct World {

@@ -1,7 +1,10 @@
 //! Validates a bridge network that belongs to one node.
 
 use super::{FieldErrors, reserved_name, settings};
-use crate::{model::{ENABLE_ICC, NetworkDriver, NetworkSpec}, request::{validate::MAX_NAME_BYTES}};
+use crate::{
+    model::{ENABLE_ICC, NetworkDriver, NetworkSpec},
+    request::validate::MAX_NAME_BYTES,
+};
 
 /// The driver option that restricts the members' published ports to one host address.
 const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::testing::network::service;
-use shoal_core::model::{Mount, MountSource, RUN_OF};
 use shoal_core::data::volumes::writers::WriterLimits;
+use shoal_core::model::{Mount, MountSource, RUN_OF};
 
 /// Changes the old task and the new one.
 type Edit = fn(&mut AssignedTask, &mut AssignedTask);
@@ -93,7 +93,10 @@ async fn declared_sharers_and_tasks_with_other_data_do_not_wait() {
 
 #[tokio::test]
 async fn an_admitted_container_blocks_others_before_it_has_started() {
-    let (runtime, gate) = (FakeRuntime::default(), crate::data::writers::WriterGate::default());
+    let (runtime, gate) = (
+        FakeRuntime::default(),
+        crate::data::writers::WriterGate::default(),
+    );
     for number in [1, 2] {
         runtime
             .create(&container(number), &database(number), 0)
