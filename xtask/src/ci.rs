@@ -13,7 +13,7 @@ mod summary;
 
 use crate::{
     clients,
-    command::{root, run as run_command},
+    command::{root, run as run_command, run_within},
     tidy,
 };
 use anyhow::{Context, Result, anyhow};
@@ -28,6 +28,9 @@ use std::{
     time::{Duration, Instant},
 };
 use summary::{Outcome, Summary};
+
+/// A test program that runs longer hangs. A part takes at most 30 minutes on two cores, and this allows for slower ones.
+const TEST_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 
 #[derive(Args)]
 #[command(arg_required_else_help = true, after_help = format!("Targets and their parts:\n{}", parts::listing()))]
@@ -133,9 +136,14 @@ fn run_job(job: Job, force: bool) -> Outcome {
 
 /// Runs a part's commands and the checks that belong to its kind. Returns the tests that were skipped.
 fn execute(work: Work, commands: Vec<Command>) -> Result<String> {
+    let run = |command| match work {
+        Work::Unit(_) | Work::Hosts(..) | Work::Simulation(_) => run_within(command, TEST_TIMEOUT),
+        // These may have to compile first.
+        Work::Tidy | Work::Clippy | Work::Make(_) => run_command(command),
+    };
     // A failed command does not stop the others, so that one run reports all failures.
     let run_commands = || {
-        Vec::from_iter(commands.into_iter().map(run_command))
+        Vec::from_iter(commands.into_iter().map(run))
             .into_iter()
             .collect::<Result<()>>()
     };
@@ -162,6 +170,14 @@ fn skipped_during(tests: impl FnOnce() -> Result<()>) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_that_hangs_is_killed_and_fails() {
+        let mut command = Command::new("sleep");
+        command.arg("infinity");
+        let error = run_within(command, Duration::ZERO).unwrap_err();
+        assert!(error.to_string().contains("SIGKILL"), "{error}");
+    }
 
     #[test]
     fn a_failure_of_either_side_fails_the_run() {

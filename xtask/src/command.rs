@@ -2,12 +2,15 @@
 
 use crate::build::TEST_FEATURES;
 use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
 use std::{
     ffi::OsStr,
     fs, io,
     path::PathBuf,
     process::{ChildStdout, Command, ExitStatus, Stdio},
-    time::Instant,
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::{Duration, Instant},
 };
 
 /// The root of the workspace.
@@ -61,6 +64,21 @@ pub(crate) fn slow_tests() -> Command {
 /// Runs a command and fails unless it exits with 0.
 pub(crate) fn run(command: Command) -> Result<()> {
     timed(command, Command::status)
+}
+
+/// Like [`run`], but kills the program once it has run for `limit`.
+pub(crate) fn run_within(command: Command, limit: Duration) -> Result<()> {
+    timed(command, |command| {
+        let mut child = command.spawn()?;
+        let (pid, (_running, ended)) = (Pid::from_child(&child), mpsc::channel::<()>());
+        thread::spawn(move || {
+            if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+                eprintln!("xtask: killing a program that has not ended in {limit:?}");
+                let _may_have_exited = kill_process(pid, Signal::KILL);
+            }
+        });
+        child.wait()
+    })
 }
 
 /// Like [`run`], but passes the standard output to `read`, which must consume it.

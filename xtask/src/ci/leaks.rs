@@ -21,10 +21,17 @@ const CGROUP_DEPTH: usize = 6;
 /// Runs `tests`, and fails if they leave anything behind.
 pub(super) fn check(tests: impl FnOnce() -> Result<()>) -> Result<()> {
     let before = Inventory::take()?;
-    tests()?;
+    let result = tests();
+    match (result, await_cleanup(&before)) {
+        (Err(failure), Err(leak)) => bail!("{failure:#}; {leak:#}"),
+        (result, cleanup) => result.and(cleanup),
+    }
+}
+
+fn await_cleanup(before: &Inventory) -> Result<()> {
     let deadline = Instant::now() + CLEANUP_TIMEOUT;
     loop {
-        let left = Inventory::take()?.added_since(&before);
+        let left = Inventory::take()?.added_since(before);
         if left.is_empty() {
             return Ok(());
         }
