@@ -5,7 +5,9 @@
 //! directly. The connection is cached for a while, since calls to a node tend to come in bursts.
 
 use crate::{driver::DriverHandle, services::read_error_status, streams::StreamBroker};
+use futures::TryStreamExt as _;
 use http::{HeaderName, Request, Response, header::HOST};
+use http_body_util::{BodyStream, StreamBody};
 use hyper_util::rt::TokioIo;
 use shoal_api::{
     convert::{Details, HINT_RETRY, refusal_details, status},
@@ -148,7 +150,7 @@ impl NodeRouter {
             _ => self.connection(&node).await?,
         };
         let response = match connection.channel.ready().await {
-            Ok(channel) => channel.call(request).await,
+            Ok(channel) => channel.call(request.map(without_empty_frames)).await,
             Err(error) => Err(error),
         };
         response.map_err(|error| {
@@ -186,6 +188,14 @@ impl NodeRouter {
         tokio::spawn(evict_when_idle(Arc::clone(&self.connections), node.clone()));
         Ok(connection)
     }
+}
+
+/// Removes the empty frame with which a client ends its stream. It would be forwarded as an ordinary frame, and the `h2`
+/// crate closes a connection after 100 of those.
+fn without_empty_frames(body: Body) -> Body {
+    let frames = BodyStream::new(body)
+        .try_filter(|frame| std::future::ready(frame.data_ref().is_none_or(|data| !data.is_empty())));
+    Body::new(StreamBody::new(frames))
 }
 
 /// Opens a connection to a node's `Local` service that no other call shares.
