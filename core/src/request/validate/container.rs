@@ -202,6 +202,23 @@ pub(super) fn environment(errors: &mut FieldErrors, owner: &str, env: &BTreeMap<
     }
 }
 
+/// Returns whether every node's runtime would refuse the mount target. It allows only the files that LXCFS provides.
+fn covers_proc(target: &str) -> bool {
+    let allowed = [
+        "cpuinfo",
+        "diskstats",
+        "loadavg",
+        "meminfo",
+        "net/dev",
+        "slabinfo",
+        "stat",
+        "swaps",
+        "uptime",
+    ];
+    let inner = std::path::Path::new(target).strip_prefix("/proc");
+    inner.is_ok_and(|inner| !allowed.iter().any(|file| inner == std::path::Path::new(file)))
+}
+
 fn mounts<'a>(errors: &mut FieldErrors, spec: &'a ContainerSpec) -> BTreeSet<&'a str> {
     let mut targets = BTreeSet::new();
     for (n, mount) in spec.mounts.iter().enumerate() {
@@ -213,6 +230,12 @@ fn mounts<'a>(errors: &mut FieldErrors, spec: &'a ContainerSpec) -> BTreeSet<&'a
                 field("target"),
                 "the root of the container cannot be mounted over",
             );
+        }
+        if covers_proc(target) {
+            let message = format!(
+                "{target} cannot be mounted over, since the container's confinement relies on /proc; use a target such as /host/proc"
+            );
+            errors.invalid(field("target"), message);
         }
         if !targets.insert(target) {
             errors.invalid(field("target"), format!("{target:?} is mounted twice"));
