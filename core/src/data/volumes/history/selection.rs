@@ -133,7 +133,10 @@ impl Candidates {
             Some(newest) if !has_taken_over(newest) && is_contested(newest, members.iter().copied()) => {
                 return Err(self.ambiguity(query.at));
             }
-            _ => warnings.extend(self.history.rival_warning(subject, backups)),
+            _ => {
+                let rival = self.history.rival_warning(subject, backups);
+                warnings.extend(rival.or_else(|| self.earlier_history(query)));
+            }
         }
         warnings.extend(backups.iter().find(|it| !it.damage.is_empty()).map(|it| {
             format!(
@@ -159,6 +162,22 @@ impl Candidates {
             true => Err(self.absence(query.at)),
             false => Ok(predecessors(members)),
         }
+    }
+
+    /// Describes the newest backup of other data that had this name, as before the volume was removed by mistake.
+    fn earlier_history(&self, query: BackupQuery<'_>) -> Option<String> {
+        let others = self.backups.iter().filter(|backup| {
+            self.history.relation(backup) == Relation::Foreign && query.at.is_none_or(|at| backup.time <= at)
+        });
+        let newest = others
+            .max_by_key(|backup| instant(backup))
+            .filter(|_| !query.is_recovery)?;
+        Some(format!(
+            "{} also has an earlier history of other data, which ends with {}; to restore that instead, pass --backup {:.8}",
+            self.subject,
+            describe(newest),
+            newest.id
+        ))
     }
 
     /// Returns the members of the repository's only history, for a caller that has none of its own. That history must

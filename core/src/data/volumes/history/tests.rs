@@ -128,7 +128,9 @@ proptest! {
             backups.retain(|it| !expired.contains(&it.id));
             prop_assert_eq!(days(&backups), days_before);
             let picked = pick(&[(history, &backups)], RESTORE).unwrap();
-            prop_assert_eq!(picked, index.to_string());
+            let is_other_history = |owner: usize| owner != writer && !(owner == 0 && writer >= 3);
+            let warning = if backups.iter().any(|backup| is_other_history(step(backup).0)) { "!" } else { "" };
+            prop_assert_eq!(picked, format!("{index}{warning}"));
             prop_assert!(history.expired(&backups, keep, hour(now)).is_empty());
             let unprotected = backups.iter().filter(|it| !is_protected(it)).count();
             prop_assert!(keep.keeps_all() || unprotected <= 2 * counts.iter().sum::<u32>() as usize);
