@@ -8,7 +8,7 @@
 pub(crate) mod recovery;
 
 use crate::{
-    model::{Mode, Removal, Service, ServiceId, Slot, StartCondition, Task, TaskState, Timestamp},
+    model::{Mode, Removal, RunState, Service, ServiceId, Slot, StartCondition, Task, TaskState, Timestamp},
     plan::{
         orchestrator::{
             global,
@@ -152,6 +152,8 @@ fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool 
     match condition {
         // Like Compose, do not wait for a service scaled to zero.
         _ if other.spec.mode.replicas() == Some(0) => true,
+        // A deploy does not run a scheduled job, so a run of any revision counts.
+        _ if has_completed_run(other) => true,
         StartCondition::Started => current.any(has_run),
         // A job's task may complete before it is ever reported as running.
         StartCondition::Healthy => current.any(|task| {
@@ -160,6 +162,12 @@ fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool 
         }),
         StartCondition::Completed => is_complete(view, other),
     }
+}
+
+/// Returns whether the service is a scheduled job, one of whose recorded runs has completed.
+pub(crate) fn has_completed_run(service: &Service) -> bool {
+    let mut runs = service.automation.job.runs.iter();
+    service.is_scheduled() && runs.any(|run| run.state == RunState::Completed)
 }
 
 /// Returns whether every slot of the service has completed a task of the current revision.
