@@ -10,7 +10,7 @@ use crate::{
 use anyhow::Result;
 use clap::{Args, value_parser};
 
-/// The module of the slow host tests that has the random operator.
+/// The module of the slow host tests that has the random operators.
 pub(crate) const EXPLORE_TESTS: &str = "soak::explore::";
 
 #[derive(Args)]
@@ -24,6 +24,9 @@ pub(crate) struct ExploreArgs {
     /// Run one round with these steps, as a failure prints them
     #[arg(long, conflicts_with = "minutes")]
     script: Option<String>,
+    /// Run the operator that restructures its project, instead of the one that meets faults
+    #[arg(long, conflicts_with = "script")]
+    refactoring: bool,
 }
 
 pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
@@ -33,7 +36,12 @@ pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
     })?;
     let seconds = args.minutes.saturating_mul(60);
     let mut test = slow_tests();
-    test.args([EXPLORE_TESTS, "--nocapture"])
+    let name = if args.refactoring {
+        "refactoring::"
+    } else {
+        "a_random_operator"
+    };
+    test.args([&format!("{EXPLORE_TESTS}{name}"), "--nocapture"])
         .env("SHOAL_EXPLORE_SEED", args.seed.to_string())
         .env("SHOAL_EXPLORE_SECONDS", seconds.to_string());
     if let Some(script) = &args.script {

@@ -113,6 +113,7 @@ pub(super) const TARGETS: &[Target] = {
             part("slow-crashes", Hosts(Clients, PerCore, &["slow::crash::"])),
             part("slow-firewalls", Hosts(Clients, PerCore, &["regular::cluster::encrypted::overlay::firewalls::"])),
             part("slow-plugins", Hosts(Clients, PerCore, &["slow::plugin_faults::"])),
+            part("slow-refactoring", Hosts(Basics, PerCore, &["slow::soak::explore::refactoring::"])),
             part("slow-other", Hosts(Applications, PerCore, &["slow::"])),
             part("simulation-long", Simulation(Seeds::Daily)),
             part("planted-bugs", Simulation(Seeds::PlantedBugs)),

@@ -11,6 +11,7 @@ mod operator;
 mod outages;
 mod project;
 mod records;
+mod refactoring;
 mod steps;
 mod testbed;
 mod workload;

@@ -93,7 +93,8 @@ impl RunningCommand {
             fs::read_to_string(&self.stderr)?,
         );
         let status = status.with_context(|| format!("shoal {line}\n{stdout}{stderr}"))?;
-        let is_refusal = status.code() == Some(1) && !stderr.trim().is_empty();
+        let needs_force = status.code() == Some(2) && stderr.contains("give --force");
+        let is_refusal = needs_force || (status.code() == Some(1) && !stderr.trim().is_empty());
         ensure!(
             status.success() || is_refusal,
             "shoal {line}: {status}\n{stdout}{stderr}"
@@ -210,7 +211,12 @@ impl Testbed {
 
     fn spawn(&self, role: Role, line: &str) -> Result<RunningCommand> {
         let context = if role == Role::Admin { "admin" } else { "operator" };
-        let args: Vec<_> = ["--context", context]
+        let flag = if line.starts_with("up ") {
+            "--to"
+        } else {
+            "--context"
+        };
+        let args: Vec<_> = [flag, context]
             .into_iter()
             .chain(line.split_whitespace())
             .collect();
