@@ -47,7 +47,7 @@ pub use observer::VolumeChange;
 pub use options::OptionsError;
 pub(crate) use plugin::{PluginMount, VolumeHold};
 pub use replace::{DataPlace, Destination, Staging};
-pub use seed::{SEEDED_DIGEST_LABEL, SeedSource};
+pub use seed::{FileListing, SEEDED_DIGEST_LABEL, SeedSource};
 pub use spec::{Seed, VolumeSpec};
 
 /// Maximum length of a volume name. It must fit in one path component, even with `TEMP_PREFIX`.

@@ -38,7 +38,7 @@ pub(crate) struct ComposeArgs {
     /// Base directory for relative paths (default: the Compose file's directory)
     #[arg(long, value_name = "FOLDER")]
     pub(crate) project_directory: Option<PathBuf>,
-    /// Fail on unsupported options, and on anything that a deploy would leave out
+    /// Fail on unsupported options, and on any warning of a deploy
     #[arg(long)]
     pub(crate) strict: bool,
     /// Translate Traefik's labels into routes, and refuse those that have no equivalent; a stack remembers this

@@ -51,6 +51,13 @@ impl Progress {
         }
     }
 
+    /// Sets the revisions to wait for. A service may have left its revision before the watch begins.
+    fn expect_revisions(&mut self, revisions: &BTreeMap<String, u64>) {
+        for (id, watched) in &mut self.services {
+            watched.requested = revisions.get(id).copied().filter(|revision| *revision > 0);
+        }
+    }
+
     /// Applies an event. Returns a message if it reveals a new task failure or an automatic rollback.
     fn handle(&mut self, event: WatchEvent, now: Duration) -> Option<String> {
         let mut message = None;

@@ -17,6 +17,7 @@ mod ports;
 mod routed_updates;
 mod routing;
 mod task_flags;
+mod unmatched;
 mod update_flags;
 mod values;
 
@@ -27,6 +28,7 @@ pub(crate) use mounts::parse_volume;
 pub(crate) use names::{random_container_name, random_service_name};
 pub(crate) use networks::describe_networks;
 pub(crate) use ports::format_ports;
-pub(crate) use routed_updates::{default_update, has_writable_data, set_default_update};
+pub(crate) use routed_updates::{default_update, set_default_update};
 pub(crate) use task_flags::{CommandLine, HealthFlags, TaskFlags, parse_command_line};
+pub(crate) use unmatched::unmatched;
 pub(crate) use values::{Pair, one_of, parse_pair, unsupported};

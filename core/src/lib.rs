@@ -9,6 +9,7 @@ pub mod model;
 pub mod plan;
 pub mod report;
 pub mod request;
+pub mod review;
 pub mod routing;
 pub mod store;
 

@@ -10,7 +10,6 @@ mod alert;
 mod as_node;
 mod as_user;
 mod automation;
-mod automation_warnings;
 mod backup_store;
 mod cluster;
 mod cluster_backup;
@@ -31,10 +30,9 @@ mod payload;
 mod previous_spec;
 pub(crate) mod privileges;
 pub mod rejection;
-mod rename_warnings;
 mod replicas;
+mod response;
 mod route_conflicts;
-mod route_warnings;
 mod routing;
 pub(crate) mod second_writers;
 mod service;
@@ -54,12 +52,13 @@ mod volumes;
 use crate::{
     data::mirror::placement::Probes,
     model::{
-        Availability, Cluster, ClusterSpec, IdGen, Labels, ManagerStatus, NetworkId, NetworkSpec, Node,
-        NodeId, NodeSpec, PayloadContent, PayloadId, PayloadKind, PayloadSpec, Role, ServiceId, ServiceSpec,
-        StackId, StackSpec, Timestamp, Version, WallTime,
+        Availability, Cluster, ClusterSpec, IdGen, Labels, ManagerStatus, NetworkSpec, Node, NodeId,
+        NodeSpec, PayloadContent, PayloadKind, PayloadSpec, Role, ServiceSpec, StackSpec, Timestamp, Version,
+        WallTime,
     },
     plan::allocator::TableProgress,
     request::rejection::{Rejection, RejectionCode},
+    review::{Gate, Transition},
     store::{Change, StoreView, format, resolve::ContainerScope, transfer::NodeContainers},
 };
 pub use alert::AlertChange;
@@ -73,6 +72,7 @@ pub use floating::AddressChange;
 pub use hook::HookRun;
 pub use mirror::{MirrorChange, MirrorSync};
 pub use pause::UpdateTarget;
+pub use response::{Response, StackAction, StackChange, StackNetworkChange, StackSettingChange};
 pub use routing::RoutingChange;
 use service::ServiceUpdate;
 pub use service_run::{RunOptions, RunSource};
@@ -259,6 +259,11 @@ pub enum Request {
         sizes: std::collections::BTreeMap<String, u64>,
         probes: Probes,
     },
+    /// A request that is refused if its review has findings that the gate does not admit. It must be the outermost one.
+    Gated {
+        gate: Gate,
+        request: Box<Request>,
+    },
     ChangeRouting(RoutingChange),
     ChangeAutomation(AutomationChange),
     /// A request that a node makes with its node certificate. It is limited to that node's standalone
@@ -294,83 +299,6 @@ pub enum ClusterKind {
     },
 }
 
-/// The result of a successful request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Response {
-    Done,
-    Service {
-        id: ServiceId,
-        warnings: Vec<String>,
-    },
-    Container {
-        id: ServiceId,
-        /// False if the container was already in the requested state.
-        changed: bool,
-    },
-    /// The ids in request order.
-    Scaled {
-        ids: Vec<ServiceId>,
-    },
-    Stack {
-        id: StackId,
-        networks: Vec<StackNetworkChange>,
-        changes: Vec<StackChange>,
-        settings: Vec<StackSettingChange>,
-        warnings: Vec<String>,
-    },
-    Network {
-        id: NetworkId,
-        warnings: Vec<String>,
-    },
-    Node {
-        id: NodeId,
-    },
-    Payload {
-        id: PayloadId,
-        /// The names of the services that the change updates.
-        services: Vec<String>,
-    },
-}
-
-/// The effect of a stack's deploy or removal on one of its non-external networks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StackNetworkChange {
-    /// The network's full name, by default `<stack>_<name>`.
-    pub network: String,
-    pub network_id: NetworkId,
-    pub action: StackAction,
-    pub details: Vec<String>,
-}
-
-/// The effect of a deploy on a part of a stack that is neither a service nor one of its own networks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StackSettingChange {
-    /// For example `backup policy of volume shop_db` or `secret shop_key`.
-    pub subject: String,
-    pub action: StackAction,
-    pub details: Vec<String>,
-}
-
-/// The effect of a stack's deploy or removal on one service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StackChange {
-    /// The stored name, `<stack>_<name>`.
-    pub service: String,
-    /// The id of the existing or newly created service.
-    pub service_id: Option<ServiceId>,
-    pub action: StackAction,
-    /// One line per difference (`image: a -> b`; `replicas: scaled by hand to 5`).
-    pub details: Vec<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum StackAction {
-    Create,
-    Update,
-    Remove,
-    Keep,
-}
-
 /// The inputs for planning a request, other than the view.
 #[derive(Debug)]
 pub struct RequestContext<'a> {
@@ -396,6 +324,16 @@ impl Request {
         )
     }
 
+    fn is_rollback(&self) -> bool {
+        match self {
+            Self::RollbackService { .. } | Self::RestorePreviousSpec { .. } | Self::RollbackStack { .. } => {
+                true
+            }
+            Self::AsUser { request, .. } => request.is_rollback(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the request only removes tasks, whose files may be what has filled a disk.
     pub fn frees_space(&self) -> bool {
         match self {
@@ -416,12 +354,16 @@ pub fn plan(
     request: &Request,
     ctx: &mut RequestContext<'_>,
 ) -> Result<(Vec<Change>, Response), Rejection> {
+    let (gate, request) = match request {
+        Request::Gated { gate, request } => (gate, &**request),
+        _ => (&Gate::default(), request),
+    };
     cluster_backup::check_hold(view, request)?;
     let mut tx = Transaction::new(view, ctx);
     let mut response = write(&mut tx, request)?;
     volume_owners::record(&mut tx)?;
     automation::wake_for_sidecars(&mut tx);
-    ended_backups::record(&mut tx, &mut response);
+    ended_backups::record(&mut tx);
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();
     format::check(&changes, version)?;
@@ -442,10 +384,22 @@ pub fn plan(
         )
         .with_hint("split it into smaller requests"));
     }
-    automation_warnings::note_sidecars(&mut response, view, &after);
-    automation_warnings::add(&mut response, view, &after, &changes);
-    route_warnings::add(&mut response, view, &after, &changes);
-    rename_warnings::add(&mut response, view, &after, &changes);
+    stack::complete_report(&mut response, view, &after);
+    let stack = match &response {
+        Response::Stack { id, .. } => after.stack(id),
+        _ => None,
+    };
+    if let Response::Service { findings, .. } | Response::Stack { findings, .. } = &mut response {
+        let transition = Transition {
+            before: view,
+            after: &after,
+            changes: &changes,
+            stack: stack.map(AsRef::as_ref),
+            is_rollback: request.is_rollback(),
+        };
+        findings.extend(transition.findings());
+        gate.check(findings)?;
+    }
     Ok((changes, response))
 }
 
@@ -535,6 +489,10 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
             sizes,
             probes,
         } => mirror::deploy(tx, request, sizes, probes),
+        Request::Gated { .. } => Err(Rejection::new(
+            RejectionCode::Invalid,
+            "a gate must enclose the whole request",
+        )),
         Request::ChangeRouting(change) => routing::change(tx, change),
         Request::ChangeAutomation(change) => automation::change(tx, change),
         Request::AsNode { node, request } => as_node::write(tx, node, request),

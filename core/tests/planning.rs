@@ -59,6 +59,9 @@ mod restore;
 #[path = "planning/resuming.rs"]
 mod resuming;
 #[cfg(test)]
+#[path = "planning/review.rs"]
+mod review;
+#[cfg(test)]
 #[path = "planning/routing.rs"]
 mod routing;
 #[cfg(test)]

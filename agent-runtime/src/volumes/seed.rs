@@ -45,16 +45,27 @@ pub struct SeedSource {
     pub subpaths: Vec<PathBuf>,
 }
 
+/// The files of a volume, without caches.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct FileListing {
+    pub digest: String,
+    pub paths: Vec<PathBuf>,
+}
+
 impl Volumes {
-    /// Returns the digest of a volume's files, or `None` if they exceed the limits of a seed or are on another file system.
+    /// Lists a volume's files. Returns `None` if they exceed the limits of a seed or are on another file system.
     ///
     /// # Errors
     /// Fails if the volume does not exist or cannot be read.
-    pub async fn digest(&self, name: &str) -> Result<Option<String>, VolumeError> {
+    pub async fn listing(&self, name: &str) -> Result<Option<FileListing>, VolumeError> {
         self.run_blocking(name, |shared, name| {
             let _guard = shared.lock();
-            let files = shared.current_files(name, &shared.read_record(name)?);
-            Ok(files.map_err(disk_error(name))?.map(|files| files.digest()))
+            let record = shared.read_record(name)?;
+            let files = shared.current_files(name, &record);
+            Ok(files.map_err(disk_error(name))?.map(|files| FileListing {
+                digest: history::current_digest(&record, &files),
+                paths: files.without_caches().0.into_keys().collect(),
+            }))
         })
         .await
     }

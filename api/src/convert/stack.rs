@@ -11,6 +11,7 @@ use crate::v1;
 use shoal_core::{
     model::{Stack, StackNetwork, StackRevision, StackSpec},
     request::{StackAction, StackChange, StackNetworkChange, StackSettingChange},
+    review::{Finding, Gate, Level},
 };
 
 wire_struct!(Stack <=> v1::Stack {
@@ -80,9 +81,48 @@ impl From<StackChange> for v1::StackChange {
         Self {
             service: change.service,
             service_id: change.service_id.map(|id| id.to_string()),
+            revision: change.revision,
             action: v1::StackAction::from(change.action).into(),
             details: change.details,
         }
+    }
+}
+
+impl From<Finding> for v1::Finding {
+    fn from(finding: Finding) -> Self {
+        let level = match finding.code.level() {
+            Level::Note => v1::FindingLevel::Note,
+            Level::Warning => v1::FindingLevel::Warning,
+            Level::Loss => v1::FindingLevel::Loss,
+        };
+        Self {
+            level: level.into(),
+            code: finding.code.name().to_owned(),
+            subject: finding.subject,
+            message: finding.message,
+        }
+    }
+}
+
+impl TryFrom<v1::ReviewGate> for Gate {
+    type Error = Malformed;
+
+    fn try_from(gate: v1::ReviewGate) -> Result<Self, Malformed> {
+        let level = v1::FindingLevel::try_from(gate.refuses)
+            .map_err(|error| Malformed::new("gate.refuses", error))?;
+        Ok(Self {
+            refuses: match level {
+                v1::FindingLevel::Unspecified => None,
+                v1::FindingLevel::Note => Some(Level::Note),
+                v1::FindingLevel::Warning => Some(Level::Warning),
+                v1::FindingLevel::Loss => Some(Level::Loss),
+            },
+            accepted: gate
+                .accepted
+                .into_iter()
+                .map(|finding| (finding.code, finding.subject))
+                .collect(),
+        })
     }
 }
 

@@ -14,25 +14,6 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
-use shoal_core::model::{BackupPolicy, Retention};
-use std::time::Duration;
-
-/// The store that `cluster setup` creates, and that `up` uses for a stack without a policy.
-pub(super) const DEFAULT_STORE: &str = "default";
-
-pub(super) fn default_policy() -> BackupPolicy {
-    BackupPolicy {
-        every: Some(Duration::from_secs(24 * 3600)),
-        keep: Retention {
-            last: 3,
-            daily: 7,
-            weekly: 4,
-            monthly: 6,
-            ..Retention::default()
-        },
-        ..BackupPolicy::new(DEFAULT_STORE.to_owned())
-    }
-}
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]

@@ -28,7 +28,7 @@ pub(crate) use why::explain;
 
 use super::Client;
 use crate::args::examples;
-use crate::progress::Omissions;
+use crate::progress::{FollowOptions, Omissions};
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -116,27 +116,33 @@ impl WaitArgs {
         connection: &crate::connect::Connection,
         services: Vec<String>,
     ) -> Result<()> {
-        self.wait_and_check(connection, services, false, async |_| Omissions::default())
+        let options = FollowOptions {
+            services,
+            ..FollowOptions::default()
+        };
+        self.wait_and_check(connection, options, async |_| Omissions::default())
             .await
     }
 
-    /// Like `wait`, and then reports the omissions that `check` finds. If `strict`, any omission is an error.
+    /// Like `wait`, and then reports the omissions that `check` finds.
     pub(crate) async fn wait_and_check(
         self,
         connection: &crate::connect::Connection,
-        services: Vec<String>,
-        strict: bool,
+        options: FollowOptions,
         check: impl AsyncFnOnce(bool) -> Omissions,
     ) -> Result<()> {
-        if self.detach || services.is_empty() {
+        if self.detach || options.services.is_empty() {
             return Ok(());
         }
-        let follow = crate::progress::FollowOptions {
-            services,
-            quiet: self.quiet,
-            strict,
-        };
-        crate::progress::follow(connection, follow, check).await
+        crate::progress::follow(
+            connection,
+            FollowOptions {
+                quiet: self.quiet,
+                ..options
+            },
+            check,
+        )
+        .await
     }
 }
 

@@ -12,6 +12,7 @@ mod ls;
 mod pause;
 mod project;
 mod ps;
+mod review;
 mod rm;
 mod rollback;
 mod services;

@@ -11,6 +11,8 @@ pub(crate) struct Project {
     /// The target's context, or `None` without a target.
     pub(crate) context: Option<String>,
     pub(crate) files: ComposeFiles,
+    /// The override file that Compose would read, and that the target leaves out.
+    pub(crate) skipped_override: Option<String>,
 }
 
 impl Project {
@@ -49,10 +51,11 @@ impl Project {
         {
             use_listed_files(&mut files)?;
         }
+        let mut skipped = None;
         if let Some(name) = target {
             // The override file is for development.
             if files.implicit_override.take().is_some() {
-                files.options.files.pop();
+                skipped = files.options.files.pop().map(|file| file.name);
             }
             let Loaded {
                 name: stack, targets, ..
@@ -79,7 +82,18 @@ impl Project {
             .context("the folder's name is no name for a stack: add `name` to the compose file")?;
         files.options.skip_interpolation = false;
         files.files.requested.clear();
+        let name = skipped
+            .as_ref()
+            .and_then(|path| Path::new(path).file_name()?.to_str());
+        let is_read = |name: &str| {
+            files
+                .options
+                .files
+                .iter()
+                .any(|file| Path::new(&file.name).ends_with(name))
+        };
         Ok(Self {
+            skipped_override: name.filter(|name| !is_read(name)).map(str::to_owned),
             stack,
             context,
             files,

@@ -20,6 +20,7 @@ use anyhow::{Context, Result};
 use futures::StreamExt;
 use shoal_api::v1;
 use std::{
+    collections::BTreeMap,
     io::Write,
     pin::pin,
     time::{Duration, Instant},
@@ -29,10 +30,14 @@ use std::{
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The services to wait for.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct FollowOptions {
     /// Service IDs.
     pub(crate) services: Vec<String>,
+    /// The revisions that the command has created, by service ID. 0 stands for an unknown one.
+    pub(crate) revisions: BTreeMap<String, u64>,
+    /// Earlier warnings, which the progress output may push out of sight.
+    pub(crate) warnings: Vec<String>,
     pub(crate) quiet: bool,
     /// Whether omissions are errors.
     pub(crate) strict: bool,
@@ -59,6 +64,7 @@ pub(crate) async fn follow(
     }));
     let mut interrupt = pin!(tokio::signal::ctrl_c());
     let mut progress = Progress::new(&follow.services);
+    progress.expect_revisions(&follow.revisions);
     let mut display = Display::new(follow.quiet);
     let start = Instant::now();
     let mut refresh_at = Duration::ZERO;
@@ -90,6 +96,9 @@ pub(crate) async fn follow(
     };
     let now = start.elapsed();
     display.clear();
+    if !follow.quiet {
+        Omissions(follow.warnings).report(false, "")?;
+    }
     if let Outcome::Failed(reason) = outcome {
         display.finish(&progress.statuses(now), false);
         if let Some((name, task)) = progress.failed_task(now) {

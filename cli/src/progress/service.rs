@@ -22,6 +22,8 @@ pub(super) struct ServiceProgress {
     pub(super) service: Option<Service>,
     /// The service as it was before the watch reconnected.
     pub(super) earlier: Option<Service>,
+    /// The revision that the command has created, if that is known.
+    pub(super) requested: Option<u64>,
     pub(super) removed: bool,
     /// Whether another request has replaced the watched revision.
     pub(super) superseded: bool,
@@ -52,6 +54,7 @@ impl ServiceProgress {
         *self = Self {
             rolled_back: self.rolled_back.take(),
             superseded: self.superseded,
+            requested: self.requested,
             earlier: self.service.take().or(self.earlier.take()),
             ..Self::default()
         };
@@ -75,14 +78,15 @@ impl ServiceProgress {
             self.failed_before.clear();
         }
         let known = self.service.as_ref().or(self.earlier.as_ref());
-        let is_replaced = known.is_some_and(|old| old.revision != service.revision);
+        let known = known.map(|old| old.revision).or(self.requested);
+        let is_replaced = known.is_some_and(|revision| revision != service.revision);
         self.removed |= service.removal.is_some();
         let service = self.service.insert(service);
         if service.is_scheduled() {
             self.tasks.clear();
         }
         let update = service.update.as_ref();
-        // A rollback may have finished while the watch reconnected.
+        // A rollback may have finished before the watch began, or while it reconnected.
         let rollback = update.filter(|update| {
             update.state == UpdateState::RollingBack
                 || (is_replaced && update.state == UpdateState::RolledBack)

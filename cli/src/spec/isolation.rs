@@ -179,6 +179,34 @@ impl CreateIsolation {
 }
 
 impl UpdateIsolation {
+    pub(super) fn unmatched(&self, container: &ContainerSpec) -> Vec<String> {
+        let devices = container
+            .devices
+            .iter()
+            .map(|device| &device.path)
+            .chain(&container.cdi.names);
+        let is_unset = |option: &SecurityOption| {
+            let mut reset = container.clone();
+            option.clone().apply(&mut reset);
+            reset == *container
+        };
+        let security = self
+            .security_opt_rm
+            .iter()
+            .any(is_unset)
+            .then(|| "a value of --security-opt-rm matches nothing".to_owned());
+        [
+            super::unmatched("device", &self.device_rm, devices),
+            super::unmatched(
+                "device-cgroup-rule",
+                &self.device_cgroup_rule_rm,
+                &container.device_rules,
+            ),
+            Vec::from_iter(security),
+        ]
+        .concat()
+    }
+
     pub(super) fn apply(self, container: &mut ContainerSpec) {
         let removed: std::collections::BTreeSet<String> = self.device_rm.into_iter().collect();
         container.devices.retain(|device| !removed.contains(&device.path));

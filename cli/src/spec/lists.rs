@@ -10,6 +10,7 @@ use super::{
     payloads::{CreatePayloads, UpdatePayloads},
     ports::{PortPattern, Ports, flatten, parse_port_pattern, parse_ports},
     routing::UpdateRoutes,
+    unmatched,
     values::{Pair, parse_extra_host, parse_pair, parse_preference, parse_ulimit},
 };
 use crate::input::read_commented;
@@ -256,6 +257,68 @@ pub(crate) struct UpdateLists {
 }
 
 impl UpdateLists {
+    /// Returns a warning for each removal that matches nothing in the spec.
+    pub(crate) fn unmatched(&self, spec: &ServiceSpec) -> Vec<String> {
+        let (task, container) = (&spec.task, &spec.task.container);
+        let spread = |Preference::Spread(label): &Preference| format!("spread={label}");
+        let hosts = container
+            .extra_hosts
+            .iter()
+            .flat_map(|(name, address)| [name.clone(), format!("{name}:{address}")]);
+        let removed_hosts = self.host_rm.iter().map(|(name, address)| {
+            address
+                .as_ref()
+                .map_or_else(|| name.clone(), |address| format!("{name}:{address}"))
+        });
+        [
+            unmatched("env", &self.env_rm, container.env.keys()),
+            unmatched("label", &self.label_rm, spec.labels.keys()),
+            unmatched(
+                "container-label",
+                &self.container_label_rm,
+                container.labels.keys(),
+            ),
+            unmatched(
+                "mount",
+                &self.mount_rm,
+                container.mounts.iter().map(|mount| &mount.target),
+            ),
+            unmatched("constraint", &self.constraint_rm, &task.placement.constraints),
+            unmatched(
+                "placement-pref",
+                self.placement_pref_rm.iter().map(spread),
+                task.placement.preferences.iter().map(spread),
+            ),
+            unmatched(
+                "generic-resource",
+                keys(&self.generic_resource_rm),
+                task.generic_reservations.keys().map(String::as_str),
+            ),
+            unmatched("group", &self.group_rm, &container.groups),
+            unmatched("host", removed_hosts, hosts),
+            unmatched("dns", &self.dns_rm, &container.dns.servers),
+            unmatched("dns-search", &self.dns_search_rm, &container.dns.search),
+            unmatched("dns-option", &self.dns_option_rm, &container.dns.options),
+            unmatched(
+                "sysctl",
+                keys(&self.sysctl_rm),
+                container.sysctls.keys().map(String::as_str),
+            ),
+            unmatched(
+                "ulimit",
+                keys(&self.ulimit_rm),
+                container.ulimits.keys().map(String::as_str),
+            ),
+            self.publish_rm
+                .iter()
+                .filter_map(|pattern| pattern.unmatched(&spec.ports))
+                .collect(),
+            self.payloads.unmatched(&container.payloads),
+            self.isolation.unmatched(container),
+        ]
+        .concat()
+    }
+
     pub(crate) fn apply(
         self,
         spec: &mut ServiceSpec,

@@ -58,6 +58,19 @@ impl CreatePayloads {
 }
 
 impl UpdatePayloads {
+    pub(super) fn unmatched(&self, used: &[PayloadUse]) -> Vec<String> {
+        let sources = |kind| {
+            used.iter()
+                .filter(move |payload| payload.kind == kind)
+                .map(|payload| &payload.source)
+        };
+        [
+            super::unmatched("secret", &self.secret_rm, sources(PayloadKind::Secret)),
+            super::unmatched("config", &self.config_rm, sources(PayloadKind::Config)),
+        ]
+        .concat()
+    }
+
     pub(super) fn apply(self, used: &mut Vec<PayloadUse>) {
         let [secrets, configs] = [self.secret_rm, self.config_rm].map(BTreeSet::from_iter);
         used.retain(|payload| {

@@ -22,9 +22,21 @@ pub(crate) struct Ports(pub(crate) Vec<PublishedPort>);
 pub(crate) struct PortPattern {
     ports: Vec<PublishedPort>,
     any_protocol: bool,
+    text: String,
 }
 
 impl PortPattern {
+    /// Returns a warning if the pattern matches none of the ports.
+    pub(super) fn unmatched(&self, ports: &[PublishedPort]) -> Option<String> {
+        let matches = ports.iter().any(|port| self.matches(port));
+        (!matches).then(|| {
+            format!(
+                "--publish-rm {} matches nothing; it takes the port inside the container",
+                self.text
+            )
+        })
+    }
+
     pub(crate) fn matches(&self, port: &PublishedPort) -> bool {
         // The targets form a range, so they are sorted.
         let found = self
@@ -41,6 +53,7 @@ impl PortPattern {
 pub(crate) fn parse_port_pattern(text: &str) -> Result<PortPattern, String> {
     Ok(PortPattern {
         ports: expand(text)?,
+        text: text.to_owned(),
         any_protocol: !text.contains('/') && !text.contains("protocol="),
     })
 }

@@ -35,7 +35,7 @@ pub(crate) fn set_default_update(spec: &mut ServiceSpec) {
     spec.update = update;
 }
 
-pub(crate) fn has_writable_data(spec: &ServiceSpec) -> bool {
+fn has_writable_data(spec: &ServiceSpec) -> bool {
     spec.task
         .container
         .mounts

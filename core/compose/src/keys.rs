@@ -174,10 +174,7 @@ const LOCAL_CACHE: &str = "each node uses its local build cache";
 const NO_ATTESTATION: &str = "images have no attestations";
 
 pub(crate) const BUILD: Keys = &[
-    (
-        "additional_contexts",
-        Ignored("a build can use only its context, its own stages and images"),
-    ),
+    ("additional_contexts", Supported),
     ("args", Supported),
     ("cache_from", NoEffect(LOCAL_CACHE)),
     ("cache_to", Ignored(LOCAL_CACHE)),

@@ -18,7 +18,6 @@ mod numbers;
 mod parse;
 mod paths;
 mod payloads;
-mod proxies;
 mod reader;
 mod render;
 mod report;
@@ -40,7 +39,7 @@ pub use parse::{MAX_ALIASED_BYTES, MAX_DEPTH, MAX_FILE_BYTES, MAX_NODES};
 pub use payloads::SecretSource;
 pub use report::{Diagnostic, Severity};
 pub use service::{
-    Build, BuildSecret,
+    Build, BuildContext, BuildSecret,
     watch::{WatchAction, WatchRule},
 };
 pub use targets::Target;

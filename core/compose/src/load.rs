@@ -20,7 +20,6 @@ use crate::{
     keys, links, merge, networks,
     parse::{TreeSize, parse},
     payloads::{self, Payloads},
-    proxies,
     reader::{Field, Reader},
     render::render,
     report::{Diagnostic, Report, Severity},
@@ -152,8 +151,6 @@ pub struct Loaded {
     /// The profiles of each service that has any.
     pub profiles: BTreeMap<String, Vec<String>>,
     pub watch: Vec<crate::WatchRule>,
-    /// Warnings that apply only if the cluster has more than one node.
-    pub multi_node_warnings: Vec<String>,
     pub diagnostics: Vec<Diagnostic>,
     /// The merged and interpolated files, as YAML.
     pub merged: String,
@@ -209,7 +206,6 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
             );
         }
     }
-    loaded.multi_node_warnings = loaded.stack.iter().flat_map(proxies::warnings).collect();
     loaded.files_read = std::mem::take(&mut report.files_read);
     let failed = report.has_errors();
     loaded.diagnostics = report.finish(options.strict);

@@ -34,7 +34,7 @@ use crate::{
     volumes::Volume,
 };
 pub(crate) use build::is_remote_context;
-pub use build::{Build, BuildSecret};
+pub use build::{Build, BuildContext, BuildSecret};
 use deploy::Deploy;
 use environment::Environment;
 use limits::ResourceSettings;

@@ -5,6 +5,7 @@
 
 mod large;
 mod project;
+mod proxies;
 mod short_syntax;
 
 use crate::{Diagnostic, FileError, Files, Loaded, Options, SourceFile, load};

@@ -25,7 +25,7 @@ pub(crate) fn replacement(contexts: &BTreeMap<String, NamedContext>, name: &str)
 }
 
 /// Removes the default registry, namespace and tag from an image name.
-fn short_name(name: &str) -> &str {
+pub fn short_name(name: &str) -> &str {
     let name = name.strip_suffix(":latest").unwrap_or(name);
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
     name.strip_prefix("library/").unwrap_or(name)

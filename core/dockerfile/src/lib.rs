@@ -33,7 +33,7 @@ mod buildkit_tests;
 mod tests;
 
 pub use action::{Action, AddedFile, Copy, CopyOptions, MakeDirectory, Run, Script, Step};
-pub use contexts::NamedContext;
+pub use contexts::{NamedContext, short_name};
 pub use error::Error;
 pub use evaluation::Evaluation;
 pub use expand::{MAX_NESTING, MAX_VALUE_BYTES};

@@ -7,12 +7,13 @@
 use crate::{
     data::volumes,
     model::{
-        ContainerSpec, HostPath, MountSource, Node, NodeId, NodeState, Service, Task, TaskState,
+        ContainerSpec, HostPath, MountSource, Node, NodeId, NodeState, Service, StackId, Task, TaskState,
         constraint::{self, Constraint},
     },
+    plan::orchestrator::sharing,
     store::StoreView,
 };
-use std::{path::Path, sync::Arc};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 /// Returns the source of each bind mount and whether it may be created.
 pub fn binds(spec: &ContainerSpec) -> impl Iterator<Item = (&String, bool)> {
@@ -90,6 +91,51 @@ pub(crate) fn required(view: &StoreView, spec: &ContainerSpec, constraints: &[Co
     binds(spec)
         .filter(|(path, create)| exists(path, *create))
         .map(|(path, _)| path.clone())
+        .collect()
+}
+
+/// Returns the services of the stack that have bind mounts, and must run on the node of this one's only task: because
+/// they share its namespaces or a volume, or have a `near` rule.
+pub(crate) fn followers<'a>(view: &'a StoreView, service: &Service) -> Vec<&'a Arc<Service>> {
+    let stack = service
+        .stack
+        .iter()
+        .filter(|_| service.spec.mode.replicas() == Some(1));
+    let follows = |other: &Service| {
+        let rules = &other.spec.automation.affinity;
+        let mut names = volumes::raw_names(&other.spec.task.container).filter(|name| !volumes::is_path(name));
+        (rules.by.is_none() && rules.near.contains(&service.spec.name))
+            || sharing::chain(view, other)
+                .iter()
+                .any(|owner| owner.id == service.id)
+            || names.any(|name| volumes::raw_names(&service.spec.task.container).any(|own| own == name))
+    };
+    let others = stack.flat_map(|stack| view.services_of_stack(stack));
+    others
+        .filter(|other| binds(&other.spec.task.container).next().is_some() && other.id != service.id)
+        .filter(|other| is_movable(other) && follows(other))
+        .collect()
+}
+
+/// Returns the bind sources that the nodes must report before the stack's tasks are placed. A task without a follower can
+/// still move after its node has found a source missing.
+pub fn of_followers(view: &StoreView, stack: &StackId) -> Vec<String> {
+    let followers = view
+        .services_of_stack(stack)
+        .flat_map(|service| followers(view, service));
+    let paths = followers
+        .flat_map(|service| binds(&service.spec.task.container))
+        .map(|(path, _)| path);
+    let is_unknown = |path: &&String| {
+        !path.contains("{{")
+            && view
+                .nodes()
+                .any(|node| node.is_active() && state(node, path).is_none())
+    };
+    BTreeSet::from_iter(paths)
+        .into_iter()
+        .filter(is_unknown)
+        .cloned()
         .collect()
 }
 

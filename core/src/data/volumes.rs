@@ -13,11 +13,11 @@ pub mod history;
 pub mod holds;
 pub mod identity;
 pub(crate) mod owners;
+pub mod policy;
 pub mod replacement;
 mod sharing;
 pub(crate) mod unclaimed;
 pub mod usage;
-pub mod warnings;
 pub mod writers;
 
 pub(crate) use sharing::sharers;
@@ -112,7 +112,7 @@ pub(crate) fn names(
 }
 
 /// Returns the names of the volumes that stand in for directories of the compose project.
-fn project_volumes(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
+pub(crate) fn project_volumes(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Volume { name, labels, .. } if labels.contains_key(PROJECT_FOLDER_LABEL) => {
             name.as_ref()
@@ -172,7 +172,16 @@ pub(crate) fn locations(view: &StoreView, task: &Task) -> Vec<DataLocation> {
     else {
         return Vec::new();
     };
-    let (slot, spec) = (&task.slot, &revision.task);
+    locations_of_slot(view, service, &task.slot, &revision.task)
+}
+
+/// Like [`locations`], for a task that need not exist yet.
+pub(crate) fn locations_of_slot(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+) -> Vec<DataLocation> {
     let location =
         existing_location(view, service, slot, spec).or_else(|| sharing::location(view, service, slot, spec));
     let found = location.map_or_else(
@@ -245,7 +254,7 @@ fn project_dir_location(view: &StoreView, spec: &TaskSpec) -> Option<DataLocatio
 
 /// Returns the node that replaced the down `node` when its machine or its disk rejoined the cluster: one that has
 /// data `name` with the same identity or, for data without one, the same host name.
-fn successor<'a>(view: &'a StoreView, node: &Node, name: &str) -> Option<&'a Arc<Node>> {
+pub(crate) fn successor<'a>(view: &'a StoreView, node: &Node, name: &str) -> Option<&'a Arc<Node>> {
     if node.status.state != NodeState::Down {
         return None;
     }
@@ -265,6 +274,13 @@ pub(crate) fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
 /// Returns whether the node has a current copy of the volume or directory `name`.
 pub fn has(view: &StoreView, node: &Node, name: &str) -> bool {
     reports(node, name) && !holds::is_stale(view, node, name)
+}
+
+/// Returns whether the node has a copy that is not known to be empty. A node reports the first file only after some
+/// seconds, so a copy with a writer counts.
+pub(crate) fn may_be_filled(view: &StoreView, node: &Node, name: &str) -> bool {
+    has(view, node, name)
+        && identity::record(node, name).is_none_or(|record| record.filled || !record.writers.is_empty())
 }
 
 /// Returns whether the node reports the volume or directory `name`, even a stale or missing copy.

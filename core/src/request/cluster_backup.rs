@@ -92,6 +92,7 @@ pub(super) fn check_hold(view: &StoreView, request: &Request) -> PlanResult<()> 
     match request {
         Request::AsNode { request, .. }
         | Request::AsUser { request, .. }
+        | Request::Gated { request, .. }
         | Request::WithMirrors { request, .. } => check_hold(view, request),
         Request::CreateService { .. }
         | Request::RunService { .. }

@@ -1,17 +1,17 @@
-//! Handles the volumes that a request leaves without their stack's backup policy.
+//! Records the backup policy that a volume had before its owner's stack was removed or stopped mounting it.
+//!
+//! Its retention still applies to the backups that other stacks make, and an operator may deploy it again.
 
-use super::{Response, transaction::Transaction, volume_record};
+use super::{transaction::Transaction, volume_record};
 use crate::{
-    data::volumes::{self, coverage::Coverage},
-    store::{ObjectKey, StoreView},
+    data::volumes::{coverage::Coverage, policy::Ownership},
+    store::ObjectKey,
 };
-use std::collections::BTreeSet;
 
-/// Warns of the schedules that end, and records the policies that end, so that an operator may deploy them again.
-pub(super) fn record(tx: &mut Transaction<'_>, response: &mut Response) {
+pub(super) fn record(tx: &mut Transaction<'_>) {
     if !tx
         .changes()
-        .any(|it| matches!(it.key(), ObjectKey::Stack(_) | ObjectKey::Service(_)))
+        .any(|change| matches!(change.key(), ObjectKey::Stack(_) | ObjectKey::Service(_)))
     {
         return;
     }
@@ -20,45 +20,26 @@ pub(super) fn record(tx: &mut Transaction<'_>, response: &mut Response) {
     if old == new {
         return;
     }
-    if let Response::Service { warnings, .. } | Response::Stack { warnings, .. } = response {
-        warnings.extend(ended_schedules(&after, &old, &new));
-    }
     for volume in after
         .cluster_volumes()
         .filter(|volume| !volume.replicas.is_empty())
     {
-        let was = old.matching(&volume.name);
-        let ended = match (was.first(), new.matching(&volume.name).first()) {
-            (None, None) => continue,
-            (Some(first), None) if was.iter().all(|it| it.policy == first.policy) => {
-                Some(first.policy.clone())
-            }
-            _ => None,
+        let name = &volume.name;
+        let [was, is] =
+            [&old, &new].map(|coverage| coverage.matching(name).iter().map(|data| data.ownership).max());
+        let has_returned = new
+            .matching(name)
+            .iter()
+            .any(|data| Some(data.policy) == volume.ended_policy.as_ref());
+        let ended = if is < was {
+            old.policy(before, name)
+        } else if is > was && (is > Some(Ownership::Reader) || has_returned) {
+            None
+        } else {
+            continue;
         };
         if ended != volume.ended_policy {
-            volume_record::edit(tx, &volume.name, |volume| volume.ended_policy = ended);
+            volume_record::edit(tx, name, |volume| volume.ended_policy = ended);
         }
     }
-}
-
-fn ended_schedules(view: &StoreView, old: &Coverage<'_>, new: &Coverage<'_>) -> BTreeSet<String> {
-    let is_data =
-        |name: &str| !volumes::is_path(name) || view.nodes().any(|node| volumes::has(view, node, name));
-    let is_unaffected = |name: &str| {
-        view.cluster_volume(name)
-            .is_some_and(|volume| volume.policy.is_some())
-            || new.matching(name).iter().any(|it| it.policy.is_scheduled())
-    };
-    let ended = old
-        .all()
-        .iter()
-        .filter(|it| it.policy.is_scheduled() && is_data(&it.name) && !is_unaffected(&it.name));
-    ended
-        .map(|it| {
-            format!(
-                "this ends the scheduled backups of {}; the existing ones stay in store {}",
-                it.name, it.policy.store
-            )
-        })
-        .collect()
 }

@@ -52,7 +52,7 @@ pub(super) fn restore(tx: &mut Transaction<'_>, reference: &str, version: Versio
     };
     check_version("service", &current.spec.name, version, current.meta.version)?;
     let spec = previous.to_spec(&revision.task, &current.spec);
-    let warnings = service::warnings(&spec);
+    let findings = crate::review::specs::findings(&spec);
     if spec.mode.is_job() {
         // Each run of a job needs a revision of its own.
         let stack = current.stack.as_ref().and_then(|id| tx.base().stack(id));
@@ -66,7 +66,7 @@ pub(super) fn restore(tx: &mut Transaction<'_>, reference: &str, version: Versio
     }
     Ok(Response::Service {
         id: current.id.clone(),
-        warnings,
+        findings,
     })
 }
 

@@ -6,12 +6,13 @@ use super::{Request, transaction::PlanResult};
 use crate::{
     data::{
         host_paths,
-        volumes::{self, warnings, writers},
+        volumes::{self, writers},
     },
     model::{
         DesiredState, MountSource, RUN_OF, RestartCondition, Service, ServiceSpec, Stack, StackId, StackSpec,
     },
     request::rejection::{Rejection, RejectionCode},
+    review::data::is_system,
     store::{Change, Object, StoreView},
 };
 use std::{
@@ -36,7 +37,7 @@ impl DataUse<'_> {
     fn contains(&self, other: &Self, view: &StoreView) -> bool {
         let path = self.path.to_string_lossy();
         other.path.starts_with(&self.path)
-            && (self.is_volume || (!warnings::is_system(&path) && host_paths::is_data(view, &path)))
+            && (self.is_volume || (!is_system(&path) && host_paths::is_data(view, &path)))
     }
 }
 
@@ -179,7 +180,7 @@ fn writing<'a>(view: &'a StoreView, stack: &Stack) -> BTreeSet<DataUse<'a>> {
 }
 
 /// Returns whether the service has tasks that run, or will get some without a request.
-pub(super) fn is_active(view: &StoreView, service: &Service) -> bool {
+pub(crate) fn is_active(view: &StoreView, service: &Service) -> bool {
     if service.is_scheduled() || service.spec.automation.autoscale.is_some() {
         return true;
     }

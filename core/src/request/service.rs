@@ -9,16 +9,15 @@ use super::{
 };
 use crate::{
     model::{
-        Addresses, CanaryStatus, ContainerIdFormat, Meta, Mode, NetworkUse, NodeId, PayloadKey, Preference,
-        Revision, RevisionKey, STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder,
-        UpdateState, UpdateStatus, Version,
-        constraint::{self, Constraint},
+        CanaryStatus, ContainerIdFormat, Meta, Mode, NodeId, PayloadKey, Revision, RevisionKey, STACK_LABEL,
+        Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateState, UpdateStatus, Version,
     },
     plan::rollback,
     request::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
+    review::{FindingCode, specs},
     store::{ObjectKey, StoreView, format, resolve},
 };
 use std::collections::BTreeSet;
@@ -46,8 +45,8 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec) -> PlanResult
         spec.clone(),
         stack.as_ref().map(|stack| (&stack.id, &stack.spec)),
     )?;
-    let warnings = warnings(spec);
-    Ok(Response::Service { id, warnings })
+    let findings = specs::findings(spec);
+    Ok(Response::Service { id, findings })
 }
 
 pub(super) fn update(
@@ -74,15 +73,17 @@ pub(super) fn update(
         false => payload::resolve_versions(&tx.view, desired.spec, stack, &service.payloads)?,
     };
     apply_update_with(tx, service, desired, (stack, Some(payloads)))?;
-    let mut warnings = warnings(desired.spec);
+    let mut findings = specs::findings(desired.spec);
     // Docker's `stack deploy` sends a count with every update, so another count is no error.
     let ignored =
         automation::manual_scaling_error(desired.spec).filter(|_| desired.spec.mode != service.spec.mode);
-    warnings
-        .extend(ignored.map(|error| format!("the requested replica count is ignored: {}", error.message)));
+    findings.extend(ignored.map(|error| {
+        let message = format!("the requested replica count is ignored: {}", error.message);
+        FindingCode::IneffectiveSetting.about(&service.spec.name, message)
+    }));
     Ok(Response::Service {
         id: service.id.clone(),
-        warnings,
+        findings,
     })
 }
 
@@ -99,7 +100,7 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     delete(tx, service);
     Ok(Response::Service {
         id: service.id.clone(),
-        warnings: Vec::new(),
+        findings: Vec::new(),
     })
 }
 
@@ -141,11 +142,11 @@ pub(super) fn roll_back(
     )?;
     next.previous_revision = Some(service.revision);
     previous_spec::record(tx, service, &mut next);
-    let warnings = warnings(&next.spec);
+    let findings = specs::findings(&next.spec);
     tx.put(next);
     Ok(Response::Service {
         id: service.id.clone(),
-        warnings,
+        findings,
     })
 }
 
@@ -385,43 +386,6 @@ pub(super) fn check_name_free(view: &StoreView, name: &str) -> Result<(), Reject
     )
     .with_field("name")
     .with_hint("choose another name, or update the existing service"))
-}
-
-pub(super) fn warnings(spec: &ServiceSpec) -> Vec<String> {
-    let container = &spec.task.container;
-    let mut warnings = Vec::new();
-    if container.image_digest.is_none() {
-        warnings.push(format!(
-            "image {} is not pinned by its digest: nodes may run different versions of it",
-            container.image
-        ));
-    }
-    for text in &spec.task.placement.constraints {
-        if let Err(error) = text.parse::<Constraint>() {
-            warnings.push(format!("no node can satisfy the constraint {text:?}: {error}"));
-        }
-    }
-    for Preference::Spread(label) in &spec.task.placement.preferences {
-        if !constraint::is_label(label) {
-            warnings.push(format!(
-                "tasks are spread over node.labels.<name> or engine.labels.<name>, and not over {label:?}"
-            ));
-        }
-    }
-    if spec.automation.schedule.is_none()
-        && let Some(cron) = spec.labels.get("swarm.cronjob.schedule")
-    {
-        warnings.push(format!("only swarm-cronjob reads the labels of {}; a job with `x-shoal: {{schedule: {cron:?}}}` needs no such tool", spec.name));
-    }
-    let is_static = |used: &NetworkUse| used.addresses != Addresses::default();
-    if spec.update.order == UpdateOrder::StartFirst && spec.task.networks.iter().any(is_static) {
-        warnings.push(
-            "a static address can be held by only one task: updates stop the old one first, whatever \
-             their order"
-                .to_owned(),
-        );
-    }
-    warnings
 }
 
 pub(super) fn check(spec: &ServiceSpec, stack: Option<&String>) -> Result<(), Rejection> {

@@ -92,7 +92,7 @@ pub(super) fn start(
     };
     Ok(Response::Service {
         id,
-        warnings: Vec::new(),
+        findings: Vec::new(),
     })
 }
 

@@ -7,8 +7,10 @@ mod inactive;
 mod names;
 mod one_offs;
 mod payloads;
+mod report;
 
 pub(super) use inactive::add_missing_objects;
+pub(super) use report::complete_report;
 
 use super::{
     Response, StackAction, StackChange, StackNetworkChange, endpoint, network, payload, service,
@@ -16,6 +18,7 @@ use super::{
     volumes,
 };
 use crate::{
+    data::volumes::policy,
     model::{
         Labels, Meta, Network, NetworkSpec, Payload, STACK_LABEL, Service, ServiceSpec, Stack, StackId,
         StackNetwork, StackPayload, StackSpec, TaskSpec,
@@ -26,6 +29,7 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
+    review::specs,
     store::{ObjectKey, StoreView, format, resolve, stack_history},
 };
 use one_offs::Skip;
@@ -40,6 +44,7 @@ pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) ->
     }
     let mut stored = spec.clone();
     names::qualify(&mut stored);
+    policy::keep_default(tx.base(), &mut stored);
     apply(tx, stored, prune, &BTreeMap::new())
 }
 
@@ -51,6 +56,8 @@ pub(super) fn roll_back(
 ) -> PlanResult<Response> {
     let stack = resolve::stack(tx.base(), reference)?;
     let mut spec = stack_history::restored(tx.base(), stack, to)?;
+    policy::keep_default(tx.base(), &mut spec);
+    policy::keep_retention(&mut spec.backups, &stack.spec.backups);
     let has_run = !stack_history::find(stack, to)?.failed;
     let skipped = one_offs::skip_in_rollback(tx.base(), &mut spec, has_run);
     tx.skips_canaries = true;
@@ -95,9 +102,9 @@ fn apply(
     tx.pending = kept.into_iter().map(|service| service.id.clone()).collect();
     tx.stack = tx.pending.clone();
     endpoint::reserve_static_addresses(tx, &stored);
-    let mut warnings = Vec::new();
+    let mut findings = Vec::new();
     for (name, service) in &stored.services {
-        warnings.extend(service::warnings(service));
+        findings.extend(specs::findings(service));
         deploy.service(tx, name, service)?;
     }
     deploy.restart_dependents(tx)?;
@@ -129,7 +136,7 @@ fn apply(
         id,
         networks,
         changes,
-        warnings,
+        findings,
     })
 }
 
@@ -193,7 +200,7 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
         networks,
         changes,
         settings: Vec::new(),
-        warnings: Vec::new(),
+        findings: Vec::new(),
     })
 }
 
@@ -387,6 +394,7 @@ impl Deploy<'_> {
             self.changes.push(StackChange {
                 service: spec.name.clone(),
                 service_id: Some(id),
+                revision: 1,
                 action: StackAction::Create,
                 details,
             });
@@ -547,6 +555,7 @@ fn change(service: &Service, action: StackAction, details: Vec<String>) -> Stack
     StackChange {
         service: service.spec.name.clone(),
         service_id: Some(service.id.clone()),
+        revision: service.revision,
         action,
         details,
     }

@@ -101,10 +101,10 @@ fn only_task_changes_create_revision() {
     use crate::store::ObjectKind::{Revision, Service};
     let mut world = World::new();
     let created = world.execute(&Request::CreateService { spec: web() });
-    let Response::Service { warnings, .. } = created else {
+    let Response::Service { findings, .. } = created else {
         panic!("{created:?}");
     };
-    assert_eq!(warnings.len(), 1, "not pinned: {warnings:?}");
+    assert_eq!(findings.len(), 1, "not pinned: {findings:?}");
     for (expect, force, change) in [
         (vec![], false, (|_| {}) as fn(&mut ServiceSpec)),
         (vec![Service], false, |s| {

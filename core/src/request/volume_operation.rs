@@ -232,10 +232,7 @@ fn backup(
     let policies = backups::policies(view);
     let mut volumes = Vec::new();
     for name in names {
-        let own = policies
-            .get(&node.id)
-            .and_then(|of_node| of_node.get(name))
-            .copied();
+        let own = policies.get(&node.id).and_then(|of_node| of_node.get(name));
         let store = &backups::store_or_only(view, store.or(own.map(|policy| policy.store.as_str())))?.name;
         check_writable(view, store)?;
         let mut policy = own.cloned().unwrap_or_else(|| BackupPolicy::new(store.clone()));

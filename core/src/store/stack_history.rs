@@ -32,6 +32,19 @@ pub fn revisions(view: &StoreView, stack: &Stack) -> Vec<StackRevision> {
     stack.history.iter().cloned().chain([current]).collect()
 }
 
+/// Returns the revision that the stack's last deploy gave a service, which may have been rolled back since.
+pub fn deployed_revision(view: &StoreView, stack: &Stack, service: &Service) -> u64 {
+    let key = service.spec.name.strip_prefix(&format!("{}_", stack.spec.name));
+    let deployed = key.and_then(|key| stack.spec.services.get(key));
+    let is_undone = deployed
+        .is_some_and(|spec| was_rolled_back(service, &spec.task, &payload_versions(view, &stack.spec)));
+    let newest = view
+        .revisions_of_service(&service.id)
+        .map(|revision| revision.key.number)
+        .max();
+    newest.filter(|_| is_undone).unwrap_or(service.revision)
+}
+
 /// Returns the history of the stack `old` after `new` is deployed.
 pub(crate) fn after_deploy(
     (before, old): (&StoreView, &Stack),

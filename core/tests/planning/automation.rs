@@ -179,9 +179,10 @@ fn likely_mistakes_cause_warnings() {
             &["at most 4", "no node has", "is not apart from db"],
         ),
     ] {
-        let Ok(Response::Service { warnings, .. }) = world.request(&request) else {
+        let Ok(Response::Service { findings, .. }) = world.request(&request) else {
             panic!("{request:?}")
         };
+        let warnings = shoal_core::review::Finding::messages(findings);
         assert!(
             parts.iter().all(|part| warnings.concat().contains(part)),
             "{warnings:?}"

@@ -10,7 +10,7 @@ fn id(number: u64) -> DataId {
     DataId::mint(&mut IdGen::from_number(number))
 }
 
-fn describe(world: &mut World, node: &NodeId, change: impl FnOnce(&mut NodeDescription)) {
+pub(super) fn describe(world: &mut World, node: &NodeId, change: impl FnOnce(&mut NodeDescription)) {
     let mut description = world.view().node(node).unwrap().description.clone().unwrap();
     change(&mut description);
     let names = description.data.keys().filter(|name| !name.starts_with('/'));
@@ -20,7 +20,7 @@ fn describe(world: &mut World, node: &NodeId, change: impl FnOnce(&mut NodeDescr
 }
 
 /// Reports data with the identity `number`. It is empty unless it has a writer.
-fn report(world: &mut World, node: &NodeId, name: &str, number: u64, writer: Option<(&str, u32)>) {
+pub(super) fn report(world: &mut World, node: &NodeId, name: &str, number: u64, writer: Option<(&str, u32)>) {
     let record = DataRecord {
         id: id(number),
         missing: false,

@@ -3,11 +3,14 @@
 use super::data::{add_node, service, volume};
 use super::world::World;
 use shoal_core::{
-    data::volumes::warnings::{self, DataReview, NodeSurvey, Survey, SurveyedPath},
     model::*,
     request::{
         Request, Response, StoreChange, UserChange, VolumeChange,
         rejection::{Rejection, RejectionCode},
+    },
+    review::{
+        Finding,
+        data::{DataReview, NodeSurvey, Survey, SurveyedPath, of_node_removal},
     },
     store::Change,
 };
@@ -17,41 +20,42 @@ type Edit<T> = fn(&mut T);
 
 const HOUR: Duration = Duration::from_secs(3600);
 
+fn with_secret(password: &str) -> StackSpec {
+    shop(|it| {
+        let spec = PayloadSpec {
+            kind: PayloadKind::Secret,
+            name: String::new(),
+            labels: Labels::new(),
+            template: false,
+        };
+        let content = Some(password.as_bytes().to_vec().into());
+        it.secrets
+            .insert("key".into(), StackPayload::Own { spec, content });
+        db(it).task.container.payloads.push(PayloadUse {
+            kind: PayloadKind::Secret,
+            source: "key".into(),
+            target: "/key".into(),
+            uid: 0,
+            gid: 0,
+            mode: 0o444,
+        });
+        let hook = Hook {
+            command: vec![password.into()],
+            user: None,
+            privileged: false,
+            workdir: None,
+            env: Labels::new(),
+        };
+        it.backups.hooks.entry("db".into()).or_default().pre.push(hook);
+    })
+}
+
 #[test]
 fn deploys_and_rollbacks_list_settings_without_secrets() {
     let mut world = cluster(1);
-    let with_secret = |password: &str| {
-        shop(|it| {
-            let spec = PayloadSpec {
-                kind: PayloadKind::Secret,
-                name: String::new(),
-                labels: Labels::new(),
-                template: false,
-            };
-            let content = Some(password.as_bytes().to_vec().into());
-            it.secrets
-                .insert("key".into(), StackPayload::Own { spec, content });
-            db(it).task.container.payloads.push(PayloadUse {
-                kind: PayloadKind::Secret,
-                source: "key".into(),
-                target: "/key".into(),
-                uid: 0,
-                gid: 0,
-                mode: 0o444,
-            });
-            let hook = Hook {
-                command: vec![password.into()],
-                user: None,
-                privileged: false,
-                workdir: None,
-                env: Labels::new(),
-            };
-            it.backups.hooks.entry("db".into()).or_default().pre.push(hook);
-        })
-    };
     let mut report = |request: Request| {
         let Response::Stack {
-            settings, warnings, ..
+            settings, findings, ..
         } = world.request(&request).unwrap()
         else {
             panic!("expected a stack");
@@ -60,7 +64,13 @@ fn deploys_and_rollbacks_list_settings_without_secrets() {
         let lines = settings
             .iter()
             .map(|it| format!("{:?} {} [{}]", it.action, it.subject, it.details.join(", ")));
-        Vec::from_iter(lines.chain(warnings.into_iter().filter(|it| it.contains("backup"))))
+        Vec::from_iter(
+            lines.chain(
+                Finding::messages(findings)
+                    .into_iter()
+                    .filter(|it| it.contains("backup")),
+            ),
+        )
     };
     let created = "Create backup policy of stack shop [every: 1h, keep: last=5, to: far]";
     assert_eq!(
@@ -91,7 +101,7 @@ fn deploys_and_rollbacks_list_settings_without_secrets() {
     );
 }
 
-fn rename_db(spec: &mut StackSpec, source: &str) {
+pub(super) fn rename_db(spec: &mut StackSpec, source: &str) {
     spec.services = [("pg".into(), service("pg", 1, volume(source)))].into();
 }
 
@@ -182,16 +192,26 @@ fn no_detour_lets_an_operator_expire_backups_sooner() {
 
 #[test]
 fn an_operator_may_keep_more_but_not_roll_that_back() {
-    let edits: [Edit<StackSpec>; 3] = [
+    let edits: [Edit<StackSpec>; 2] = [
         |it| policy(it).keep.daily = 7,
         |it| policy(it).keep = Retention::default(),
-        |it| policy(it).every = Some(HOUR * 2),
     ];
     for edit in edits {
         let mut world = backed_up();
         as_operator(&mut world, deploy(shop(edit))).unwrap();
-        assert_refused(&mut world, rollback());
+        as_operator(&mut world, rollback()).unwrap();
+        assert_eq!(
+            world.view().stack_by_name("shop").unwrap().spec.backups,
+            shop(edit).backups
+        );
     }
+    let mut world = backed_up();
+    as_operator(
+        &mut world,
+        deploy(shop(|spec| policy(spec).every = Some(HOUR * 2))),
+    )
+    .unwrap();
+    assert_refused(&mut world, rollback());
 }
 
 #[test]
@@ -349,7 +369,7 @@ fn dockers_volume_is_reported_until_a_node_has_one() {
 fn removing_a_node_reports_data_without_a_backup() {
     let of_removal = |world: &World| {
         let nodes = world.view().nodes();
-        String::from_iter(nodes.flat_map(|node| warnings::of_node_removal(world.view(), node)))
+        String::from_iter(nodes.flat_map(|node| of_node_removal(world.view(), node)))
     };
     let mut world = cluster(1);
     world.request(&deploy(shop(|_| {}))).unwrap();
@@ -358,7 +378,7 @@ fn removing_a_node_reports_data_without_a_backup() {
     assert_eq!(of_removal(&backed_up()), "");
 }
 
-fn cluster(nodes: usize) -> World {
+pub(super) fn cluster(nodes: usize) -> World {
     with_stores(World::new(1), nodes)
 }
 
@@ -382,7 +402,7 @@ fn with_stores(mut world: World, nodes: usize) -> World {
 }
 
 /// Returns a cluster in which an operator has deployed `shop`, and its volume has a backup.
-fn backed_up() -> World {
+pub(super) fn backed_up() -> World {
     let mut world = cluster(1);
     let rights = UserRights {
         role: UserRole::Operator,
@@ -456,7 +476,7 @@ fn review(world: &mut World, spec: StackSpec) -> String {
             .collect(),
         project_paths: ["/project".into()].into(),
     };
-    review.warnings(&survey).join("\n")
+    Finding::messages(review.findings(&survey)).join("\n")
 }
 
 fn as_operator(world: &mut World, request: Request) -> Result<(), Rejection> {
@@ -478,7 +498,7 @@ fn assert_refused(world: &mut World, request: Request) {
     );
 }
 
-fn shop(edit: impl FnOnce(&mut StackSpec)) -> StackSpec {
+pub(super) fn shop(edit: impl FnOnce(&mut StackSpec)) -> StackSpec {
     let services = [("db".into(), service("db", 1, volume("shop_db")))].into();
     let mut spec = StackSpec {
         name: "shop".into(),
@@ -491,15 +511,15 @@ fn shop(edit: impl FnOnce(&mut StackSpec)) -> StackSpec {
     spec
 }
 
-fn policy(spec: &mut StackSpec) -> &mut BackupPolicy {
+pub(super) fn policy(spec: &mut StackSpec) -> &mut BackupPolicy {
     spec.backups.default.as_mut().unwrap()
 }
 
-fn db(spec: &mut StackSpec) -> &mut ServiceSpec {
+pub(super) fn db(spec: &mut StackSpec) -> &mut ServiceSpec {
     spec.services.get_mut("db").unwrap()
 }
 
-fn mount(spec: &mut StackSpec) -> &mut Mount {
+pub(super) fn mount(spec: &mut StackSpec) -> &mut Mount {
     &mut db(spec).task.container.mounts[0]
 }
 
@@ -516,11 +536,11 @@ fn with_driver(name: &str) -> MountSource {
     source
 }
 
-fn deploy(spec: StackSpec) -> Request {
+pub(super) fn deploy(spec: StackSpec) -> Request {
     Request::DeployStack { spec, prune: true }
 }
 
-fn rollback() -> Request {
+pub(super) fn rollback() -> Request {
     Request::RollbackStack {
         reference: "shop".into(),
         to: Some(1),

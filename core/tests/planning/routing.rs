@@ -399,9 +399,10 @@ fn canaries_without_a_node_are_announced() {
         let mut spec = routed(&format!("web{limit}"), &format!("a{limit}.test:80"));
         (spec.routing.canary, spec.task.placement.max_replicas_per_node) =
             (Some(CanarySpec::default()), limit);
-        let Ok(Response::Service { warnings, .. }) = world.request(&Request::CreateService { spec }) else {
+        let Ok(Response::Service { findings, .. }) = world.request(&Request::CreateService { spec }) else {
             panic!("expected a service");
         };
+        let warnings = shoal_core::review::Finding::messages(findings);
         assert_eq!(warnings.concat().contains("no node for its canaries"), is_warned);
     }
 }

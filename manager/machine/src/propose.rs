@@ -331,14 +331,14 @@ fn replayed_response(outcome: &RequestOutcome) -> Response {
     match &outcome.created {
         Some(ObjectKey::Service(id)) => Response::Service {
             id: id.clone(),
-            warnings: Vec::new(),
+            findings: Vec::new(),
         },
         Some(ObjectKey::Stack(id)) => Response::Stack {
             id: id.clone(),
             networks: Vec::new(),
             changes: Vec::new(),
             settings: Vec::new(),
-            warnings: Vec::new(),
+            findings: Vec::new(),
         },
         Some(ObjectKey::Network(id)) => Response::Network {
             id: id.clone(),

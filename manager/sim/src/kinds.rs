@@ -72,6 +72,7 @@ kinds! {
         Request::ChangeMirror { .. } | Request::WithMirrors { .. } => "`mirrors` simulates their protocol against a model of DRBD",
         Request::ChangeTrust(TrustChange::AddTicket(_) | TrustChange::Join { .. } | TrustChange::Approve(_))
             => "the simulated nodes need no tokens and have no images",
+        Request::Gated { .. } => "`promises::plan` plans each deploy again behind a gate",
         Request::ResumeCluster => "the simulator does not restore cluster backups",
         Request::ChangeVolumes(VolumeChange::Forget { .. }) => "it gives up data, which the checks would report as lost",
         Request::ChangeVolumes(VolumeChange::Configure { .. } | VolumeChange::MarkLate { .. } | VolumeChange::RemoveOperations(_))

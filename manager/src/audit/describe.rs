@@ -162,6 +162,7 @@ fn stack_changes(response: v1::DeployStackResponse) -> Vec<String> {
         id: _,
         position: _,
         warnings: _,
+        review: _,
     } = response;
     let settings = settings
         .into_iter()
@@ -288,6 +289,7 @@ mod tests {
 
     fn deploy(services: usize) -> Vec<String> {
         let change = |number| v1::StackChange {
+            revision: 1,
             service: format!("shop_{number}"),
             action: StackAction::Update.into(),
             details: vec!["environment: SHOAL-token".to_owned(), "ports".to_owned()],

@@ -2,6 +2,7 @@
 //!
 //! `images` resolves images before a write is proposed. Calls are authorized before they get here.
 
+mod deploy;
 mod history;
 mod images;
 mod network;

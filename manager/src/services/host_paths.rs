@@ -86,6 +86,31 @@ impl HostPathsService {
         });
         nodes.truncate(MAX_NODES_QUERIED);
         nodes.extend(task.node.clone());
+        self.refresh(nodes, paths).await
+    }
+
+    /// Has the active nodes report these paths. Tasks can be placed without the reports, so a failure is only logged.
+    pub(crate) async fn refresh_everywhere(&self, mut paths: Vec<String>) {
+        let view = self.handle.view();
+        paths.retain(|path| path.len() <= MAX_HOST_PATH_BYTES);
+        paths.truncate(MAX_HOST_PATHS);
+        if paths.is_empty() || view.node_count() == 1 || view.version() < format::HOST_PATHS {
+            return;
+        }
+        let nodes = view
+            .nodes()
+            .filter(|node| node.is_active())
+            .take(MAX_NODES_QUERIED);
+        let nodes = nodes.map(|node| node.id.clone()).collect();
+        if let Err(status) = self.refresh(nodes, paths).await {
+            tracing::warn!(
+                error = status.message(),
+                "cannot locate the bind sources of a stack"
+            );
+        }
+    }
+
+    async fn refresh(&self, nodes: Vec<NodeId>, paths: Vec<String>) -> Result<(), Status> {
         let reports: Vec<PathReport> = stream::iter(nodes)
             .map(|node| self.query_node(node, &paths))
             .buffer_unordered(CONCURRENCY)

@@ -24,7 +24,7 @@ use shoal_api::{
     v1::{self, ErrorCode, data_job::Action, volumes_server::Volumes},
 };
 use shoal_core::{
-    data::volumes::{self, backups, usage},
+    data::volumes::{backups, usage},
     model::{Backup, IdGen, NodeId, OperationId, Repository},
     request::{OperationRequest, Request as Write, VolumeChange},
     store::resolve,
@@ -208,14 +208,14 @@ impl Volumes for VolumesService {
         let (view, name) = (self.handle.view(), &request.get_ref().name);
         let record = view.cluster_volume(name);
         let own = record.and_then(|record| record.policy.as_ref());
-        let effective = own.or_else(|| {
+        let effective = own.cloned().or_else(|| {
             backups::policies(&view)
                 .values()
-                .find_map(|of_node| of_node.get(name).copied())
+                .find_map(|of_node| of_node.get(name).cloned())
         });
         Ok(Response::new(v1::GetVolumeSettingsResponse {
             policy: own.cloned().map(Into::into),
-            effective_policy: effective.cloned().map(Into::into),
+            effective_policy: effective.map(Into::into),
             hooks: record.map(|record| record.hooks.clone().into()),
         }))
     }
@@ -234,7 +234,7 @@ impl Volumes for VolumesService {
         let policy = policy.map(TryInto::try_into).transpose()?;
         let warnings = policy
             .as_ref()
-            .map(|policy| volumes::warnings::of_volume_policy(&view, &name, policy));
+            .map(|policy| shoal_core::review::data::of_volume_policy(&view, &name, policy));
         let change = VolumeChange::Configure {
             name,
             policy,

@@ -1,5 +1,7 @@
 //! `shoal up` and `down`, targets, short names, `stack logs`, `service run` and `--watch`.
 
+mod review;
+
 use anyhow::{Result, ensure};
 use shoal_tests::{Background, Host, Lan, WAIT_TIMEOUT, cluster, dist, finish, until};
 use std::{

@@ -2,6 +2,7 @@
 //!
 //! Called by managers, and by the CLI during `stack deploy`.
 
+mod anonymous;
 mod docker_volumes;
 
 use super::{LocalService, error_status};
@@ -15,6 +16,9 @@ use shoal_images::image::Progress;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use tonic::Status;
+
+/// Maximum size of the paths in a response, which must stay well below the limit of a message.
+const MAX_LISTED_BYTES: usize = 4 << 20;
 
 impl LocalService {
     pub(super) async fn fetch_project_files(
@@ -46,15 +50,28 @@ impl LocalService {
         let volumes = self.runtime.volumes();
         let mut labels = volumes.inspect(&request.name).await.map_err(failed)?.labels;
         let seed = labels.remove(PROJECT_SEED_LABEL).unwrap_or_default();
-        let current_digest =
-            match !request.expected_seed.is_empty() && seed.starts_with(&request.expected_seed) {
-                true => None,
-                false => volumes.digest(&request.name).await.map_err(failed)?,
-            };
+        let listing = match !request.expected_seed.is_empty() && seed.starts_with(&request.expected_seed) {
+            true => None,
+            false => volumes.listing(&request.name).await.map_err(failed)?,
+        };
+        let (listing, seeded_digest) = (
+            listing.unwrap_or_default(),
+            labels.remove(SEEDED_DIGEST_LABEL).unwrap_or_default(),
+        );
+        let mut bytes = 0;
+        let paths = listing
+            .paths
+            .iter()
+            .map(|path| path.display().to_string())
+            .take_while(|path| {
+                bytes += path.len();
+                bytes <= MAX_LISTED_BYTES && listing.digest == seeded_digest
+            });
         Ok(v1::ProjectVolumeInspectResponse {
             seed,
-            seeded_digest: labels.remove(SEEDED_DIGEST_LABEL).unwrap_or_default(),
-            current_digest: current_digest.unwrap_or_default(),
+            paths: paths.collect(),
+            seeded_digest,
+            current_digest: listing.digest,
         })
     }
 
@@ -80,6 +97,9 @@ impl LocalService {
             .inspect(request.paths.clone(), action)
             .await;
         let statuses = statuses.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+        let anonymous_files = anonymous::written_files(&self.runtime, &request.containers).await;
+        let anonymous_files =
+            anonymous_files.map_err(|error| status(Details::new(ErrorCode::Internal, error.to_string())))?;
         let respond = move || {
             let probes = request.paths.iter().map(|path| PathProbe::new(path.as_ref()));
             let paths = statuses
@@ -95,6 +115,7 @@ impl LocalService {
                 });
             v1::HostPathsInspectResponse {
                 paths: paths.collect(),
+                anonymous_files,
                 docker_volumes: docker_volumes::find(&docker_volumes::INSTALLATIONS, &request.docker_volumes),
             }
         };

@@ -21,6 +21,15 @@ use shoal_images::content::tree::{list_names, open_directory, open_subdir};
 const MAX_BYTES: u64 = 1 << 30;
 const MAX_ENTRIES: usize = 200_000;
 
+/// Directories in which tools store results that they can derive from the code again.
+const CACHES: [&str; 5] = [
+    "__pycache__",
+    ".mypy_cache",
+    ".pytest_cache",
+    ".ruff_cache",
+    ".sass-cache",
+];
+
 /// The hash of each file and symlink, by relative path.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Files(pub(super) BTreeMap<PathBuf, [u8; 32]>);
@@ -37,6 +46,12 @@ impl Files {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn without_caches(&self) -> Self {
+        let mut files = self.0.clone();
+        files.retain(|path, _| !path.iter().any(|part| CACHES.iter().any(|cache| part == *cache)));
+        Self(files)
     }
 
     pub(super) fn digest(&self) -> String {

@@ -34,7 +34,7 @@ impl VolumeSpec {
 }
 
 pub(super) fn set_seeded(record: &mut VolumeRecord, files: Option<&Files>, chosen_at: Option<u64>) {
-    let digest = files.map(|files| (SEEDED_DIGEST_LABEL.to_owned(), files.digest()));
+    let digest = files.map(|files| (SEEDED_DIGEST_LABEL.to_owned(), files.without_caches().digest()));
     let time = chosen_at.map(|time| (CHOSEN_LABEL.to_owned(), time.to_string()));
     record.labels.extend(digest.into_iter().chain(time));
 }
@@ -64,11 +64,20 @@ pub(super) fn review(record: &mut VolumeRecord, spec: &VolumeSpec, chosen_at: Op
     !is_same
 }
 
+/// Returns the digest that equals the seeded one if no container has changed the files. Before 0.4, that included caches.
+pub(super) fn current_digest(record: &VolumeRecord, files: &Files) -> String {
+    let whole = files.digest();
+    match record.labels.get(SEEDED_DIGEST_LABEL) {
+        Some(seeded) if *seeded != whole => files.without_caches().digest(),
+        Some(_) | None => whole,
+    }
+}
+
 /// Returns whether replacing the files loses nothing, now or later. Files that a container has written stay data even
 /// if a seed has copies of them.
 pub(super) fn may_replace(record: &VolumeRecord, old: &Files, new: &Files) -> bool {
     match record.labels.get(SEEDED_DIGEST_LABEL) {
-        Some(seeded) => *seeded == old.digest(),
+        Some(seeded) => *seeded == current_digest(record, old),
         None => old.is_empty() || old == new,
     }
 }

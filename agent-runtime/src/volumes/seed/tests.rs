@@ -112,10 +112,10 @@ async fn changed_volume_is_never_merged_into() {
         let fixture = Fixture::new().await;
         fixture.seed("old", &[("a", "1")]).await;
         change(&fixture);
-        let before = fixture.volumes.digest("conf").await.expect("digest");
+        let before = fixture.volumes.listing("conf").await.expect("digest");
         for name in ["old", "new"] {
             fixture.seed(name, &[("a", "2"), ("b", "2")]).await;
-            assert_eq!(fixture.volumes.digest("conf").await.expect("digest"), before);
+            assert_eq!(fixture.volumes.listing("conf").await.expect("digest"), before);
             assert_eq!(
                 fixture.volumes.inspect("conf").await.expect("inspect").labels["seed"],
                 "old"
@@ -207,4 +207,16 @@ fn digest_matches_that_of_the_client() {
         files.expect("small").digest(),
         "1a4333debe746e90ab6a0de8f34b01acf12fcd729b51d8d0c5b7d9a782cd64a1"
     );
+}
+
+#[tokio::test]
+async fn a_cache_does_not_make_a_volume_data() {
+    let fixture = Fixture::new().await;
+    fixture
+        .seed("old", &[("job.py", "1"), ("__pycache__/job.pyc", "laptop")])
+        .await;
+    write(&fixture.path("__pycache__/job.pyc"), "task");
+    fixture.seed("new", &[("job.py", "2")]).await;
+    assert_eq!(fixture.read("job.py").as_deref(), Some("2"));
+    assert_eq!(fixture.read("__pycache__/job.pyc"), None);
 }

@@ -57,11 +57,31 @@ impl BuildJob {
         Ok(Self { files, options })
     }
 
+    /// Returns the images that the Dockerfile starts from or copies from.
+    pub(crate) fn source_images(&self) -> Result<BTreeSet<String>> {
+        Ok(source_images(
+            parse(&self.options.file, &self.options.dockerfile)?,
+            &self.options,
+        ))
+    }
+
     /// Builds the image on the node. Prints progress unless `quiet`.
     pub(crate) async fn execute(mut self, connection: &Connection, quiet: bool) -> Result<v1::ImageDone> {
         if !self.options.file_in_context {
-            let parsed = parse(&self.options.file, &self.options.dockerfile)?;
-            self.options.logins = registry_logins(parsed, &self.options);
+            let images = self.source_images()?;
+            let contexts =
+                self.options
+                    .named_contexts
+                    .iter()
+                    .filter_map(|context| match context.source.as_ref()? {
+                        v1::image_build_context::Source::Image(image) => Some(image),
+                        v1::image_build_context::Source::Directory(_) => None,
+                    });
+            self.options.logins = images
+                .iter()
+                .chain(contexts)
+                .filter_map(|image| registry_login::for_image(image))
+                .collect();
         }
         let files = self.files;
         let read = tokio::task::spawn_blocking(move || files.key().map(|key| (files, key)));
@@ -191,8 +211,7 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("expected a size such as 64m, found {text}"))
 }
 
-/// Returns the user's credentials for the registries of the images that the build uses.
-fn registry_logins(dockerfile: Dockerfile, build_options: &v1::ImageBuildOptions) -> Vec<v1::RegistryLogin> {
+fn source_images(dockerfile: Dockerfile, build_options: &v1::ImageBuildOptions) -> BTreeSet<String> {
     let options = Options {
         build_arguments: build_options.arguments.clone(),
         target: Some(build_options.target.clone()).filter(|target| !target.is_empty()),
@@ -200,20 +219,16 @@ fn registry_logins(dockerfile: Dockerfile, build_options: &v1::ImageBuildOptions
     };
     // Leave planning errors to the node, which knows its platform.
     let Ok(plan) = dockerfile.plan(&options) else {
-        return Vec::new();
+        return BTreeSet::new();
     };
     let sources = plan
         .stages()
         .flat_map(|stage| plan.sources(stage).chain([plan.base(stage)]));
-    let images: BTreeSet<&String> = sources
+    sources
         .filter_map(|source| match source {
-            Source::Image(name) => Some(name),
+            Source::Image(name) => Some(name.clone()),
             Source::Scratch | Source::Context | Source::Directory(_) | Source::Stage(_) => None,
         })
-        .collect();
-    images
-        .into_iter()
-        .filter_map(|image| registry_login::for_image(image))
         .collect()
 }
 

@@ -4,13 +4,13 @@
 
 use super::{AvailabilityArg, Change, Client, edit_spec};
 use crate::{
-    commands::{cluster::RoleArg, volume::operations::move_off},
+    commands::{cluster::RoleArg, service::print_warnings, volume::operations::move_off},
     complete::{Names, names},
     connect::Connection,
     failure::usage,
     output::{note, print},
     response::{node_summary, rpc_error},
-    spec::{Pair, parse_pair},
+    spec::{Pair, parse_pair, unmatched},
 };
 use anyhow::{Context as _, Result};
 use shoal_api::v1;
@@ -43,6 +43,7 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         move_volumes(client, &connection, &args).await?;
     }
     edit_spec(&connection, &args.node, false, |spec| {
+        print_warnings(&unmatched("label", &args.label_rm, spec.labels.keys()));
         apply(&args, spec);
         Change::Write
     })

@@ -4,10 +4,10 @@
 
 use super::{Client, PayloadType, content::Source, inspect::find};
 use crate::{
-    commands::{conflict::retry_on_conflict, request_id},
+    commands::{conflict::retry_on_conflict, request_id, service::print_warnings},
     complete::{Names, names},
     output::{note, print},
-    spec::{Pair, parse_pair},
+    spec::{Pair, parse_pair, unmatched},
 };
 use anyhow::Result;
 use shoal_api::v1;
@@ -43,6 +43,11 @@ pub(super) async fn run<N: PayloadType>(client: &Client, args: UpdateArgs<N>) ->
     let response = retry_on_conflict(async || {
         let current = find(&connection, N::KIND, args.reference.clone()).await?;
         users = current.services;
+        print_warnings(&unmatched(
+            "label",
+            &args.label_rm,
+            current.payload.spec.labels.keys(),
+        ));
         let request = v1::UpdatePayloadRequest {
             kind: v1::PayloadKind::from(N::KIND).into(),
             reference: current.payload.id.to_string(),

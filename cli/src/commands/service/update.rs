@@ -10,6 +10,7 @@ use crate::{
     connect::Connection,
     failure::usage,
     output::{note, print},
+    progress::{FollowOptions, Omissions},
     registry_login,
     response::{rpc_error, service_summary},
     spec::{CommandLine, TaskFlags, UpdateLists, parse_command_line},
@@ -78,10 +79,11 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     }
     let connection = client.connect().await?;
     let local_env = |name: &str| std::env::var(name).ok();
-    let mut id = String::new();
+    let (mut id, mut warnings) = (String::new(), Vec::new());
     let response = Box::pin(retry_on_conflict(async || {
         let current = get_service(&connection, &args.service).await?;
         id = current.id.to_string();
+        warnings = args.lists.unmatched(&current.spec);
         let spec = apply_flags(args.clone(), current.spec, &local_env).map_err(usage)?;
         if args.with_registry_auth {
             let images = spec.task.container.images();
@@ -105,9 +107,18 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         Ok(connection.control().update_service(request).await)
     }))
     .await?;
-    print_warnings(&response.warnings);
+    warnings.extend(response.warnings);
+    print_warnings(&warnings);
     print(&format!("{}\n", args.service))?;
-    args.wait.wait(&connection, vec![id]).await
+    let options = FollowOptions {
+        services: vec![id.clone()],
+        revisions: [(id, response.revision)].into(),
+        warnings,
+        ..FollowOptions::default()
+    };
+    args.wait
+        .wait_and_check(&connection, options, async |_| Omissions::default())
+        .await
 }
 
 /// Fetches the current state of a service.

@@ -3,6 +3,8 @@
 //! Images are built on the connected node, and other nodes fetch them from there. Builds use the cache, so
 //! unchanged sources yield the same image.
 
+mod order;
+
 use crate::{
     commands::{
         build::{BuildJob, secret_file},
@@ -19,8 +21,9 @@ use shoal_api::{
     convert::error_details,
     v1::{self, ErrorCode},
 };
-use shoal_compose::{Build, SecretSource};
+use shoal_compose::{Build, BuildContext, SecretSource};
 use shoal_core::model::{StackSpec, built_image, built_stack};
+use shoal_dockerfile::short_name;
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
@@ -68,32 +71,111 @@ pub(super) async fn build_confined(
     stack: &mut StackSpec,
     memory: BuildMemory,
 ) -> Result<()> {
-    let mut options = v1::ImageBuildOptions {
+    if let Some((service, _)) = builds.iter().find(|(_, build)| !build.tags.is_empty()) {
+        anyhow::bail!("service {service} has `build.tags`, which only administrators may set");
+    }
+    let options = v1::ImageBuildOptions {
         stack: stack.name.clone(),
         ..memory.options()
     };
-    for (service, mut build) in builds {
-        anyhow::ensure!(
-            build.tags.is_empty(),
-            "service {service} has `build.tags`, which only administrators may set"
-        );
-        let own = built_image(&stack.name, &service);
-        let name = std::mem::replace(&mut build.image, own.clone());
-        note_line(&format!("Building {own} for service {service}"));
-        let built = build_job(build, options.clone())?
-            .execute(connection, false)
-            .await;
-        let digest = built
-            .with_context(|| format!("the image of service {service} was not built"))?
-            .digest;
-        replace_image(stack, &name, &format!("{own}@{digest}"));
-        // A later Dockerfile may start from this image.
-        options.named_contexts.push(v1::ImageBuildContext {
-            name,
-            source: Some(v1::image_build_context::Source::Image(own)),
-        });
+    for (name, built) in run_builds(connection, builds, stack, options).await? {
+        replace_image(stack, &name, &built.pinned());
     }
     Ok(())
+}
+
+struct BuiltImage {
+    reference: String,
+    digest: String,
+}
+
+impl BuiltImage {
+    fn pinned(&self) -> String {
+        format!("{}@{}", self.reference, self.digest)
+    }
+}
+
+/// Runs each build after those of its base images. Returns the results by their names in the Compose file.
+async fn run_builds(
+    connection: &Connection,
+    builds: BTreeMap<String, Build>,
+    stack: &StackSpec,
+    options: v1::ImageBuildOptions,
+) -> Result<BTreeMap<String, BuiltImage>> {
+    let builders = BTreeMap::from_iter(
+        builds
+            .iter()
+            .map(|(service, build)| (short_name(&build.image), service.as_str())),
+    );
+    let builder_of = |image: &str| builders.get(short_name(image)).copied();
+    let (mut sources, mut bases) = (BTreeMap::new(), BTreeMap::new());
+    for (service, build) in &builds {
+        let images = source_images(build, stack)
+            .with_context(|| format!("the image of service {service} was not built"))?;
+        bases.insert(
+            service.as_str(),
+            images.values().filter_map(|image| builder_of(image)).collect(),
+        );
+        sources.insert(service.as_str(), images);
+    }
+    let depends_on = stack.services.iter().map(|(name, spec)| {
+        (
+            name.as_str(),
+            spec.depends_on
+                .iter()
+                .map(|other| other.service.as_str())
+                .collect(),
+        )
+    });
+    let mut built = BTreeMap::<String, BuiltImage>::new();
+    for service in order::sort(&bases, &depends_on.collect()) {
+        let (mut build, mut options) = (builds[service].clone(), options.clone());
+        for (name, image) in &sources[service] {
+            // Another deploy may move the tag of an image that this one has built.
+            let base = builder_of(image).and_then(|other| built.get(&builds[other].image));
+            let image = base.map_or_else(|| image.clone(), BuiltImage::pinned);
+            options
+                .named_contexts
+                .extend((image != *name).then(|| v1::ImageBuildContext {
+                    name: name.clone(),
+                    source: Some(v1::image_build_context::Source::Image(image)),
+                }));
+        }
+        if !options.stack.is_empty() {
+            build.image = built_image(&options.stack, service);
+        }
+        let reference = build.image.clone();
+        note_line(&format!("Building {reference} for service {service}"));
+        let result = build_job(build, options)?.execute(connection, false).await;
+        let digest = result
+            .with_context(|| format!("the image of service {service} was not built"))?
+            .digest;
+        built.insert(builds[service].image.clone(), BuiltImage { reference, digest });
+    }
+    Ok(built)
+}
+
+/// Returns the images that a build reads, by their names in its Dockerfile.
+fn source_images(build: &Build, stack: &StackSpec) -> Result<BTreeMap<String, String>> {
+    let names = build_job(build.clone(), v1::ImageBuildOptions::default())?.source_images()?;
+    let mut images = BTreeMap::from_iter(names.into_iter().map(|name| (name.clone(), name)));
+    for (name, context) in &build.contexts {
+        let image = match context {
+            BuildContext::Image(image) => image,
+            BuildContext::Service(service) => {
+                let spec = stack.services.get(service);
+                &spec
+                    .with_context(|| {
+                        format!("additional_contexts names {service:?}, which is no active service")
+                    })?
+                    .task
+                    .container
+                    .image
+            }
+        };
+        images.insert(name.clone(), image.clone());
+    }
+    Ok(images)
 }
 
 /// Keeps the running images that an operator has built. The file's names lead to older ones, if any.
@@ -121,25 +203,28 @@ pub(super) async fn keep_confined_builds(
     Ok(())
 }
 
-fn replace_image(stack: &mut StackSpec, old: &str, new: &str) {
+pub(super) fn replace_image(stack: &mut StackSpec, old: &str, new: &str) {
     let images = stack.services.values_mut().map(|it| &mut it.task.container.image);
     images.filter(|it| *it == old).for_each(|it| new.clone_into(it));
 }
 
-/// Builds the images of a stack. Returns their names.
+/// Builds the images of a stack. Returns their digests by name.
 pub(super) async fn build_images(
     connection: &Connection,
     builds: BTreeMap<String, Build>,
-    (policy, never_pulled): (BuildPolicy, &BTreeSet<String>),
+    stack: &StackSpec,
+    policy: BuildPolicy,
+    never_pulled: &BTreeSet<String>,
     memory: BuildMemory,
     omissions: &mut Omissions,
-) -> Result<BTreeSet<String>> {
-    let mut images = BTreeSet::new();
+) -> Result<BTreeMap<String, String>> {
     if builds.is_empty() || policy == BuildPolicy::Never {
-        return Ok(images);
+        return Ok(BTreeMap::new());
     }
     if connection.is_confined().await {
-        return skip_builds(connection, &builds, omissions).await.map(|()| images);
+        return skip_builds(connection, &builds, omissions)
+            .await
+            .map(|()| BTreeMap::new());
     }
     // Check that the daemon is a manager before building anything: a worker would reject the stack.
     let cluster = connection
@@ -147,6 +232,7 @@ pub(super) async fn build_images(
         .get_cluster(v1::GetClusterRequest { omit_tokens: true })
         .await;
     cluster.map_err(rpc_error)?;
+    let mut needed = BTreeMap::new();
     for (service, mut build) in builds {
         let is_optional = policy == BuildPolicy::Auto && !build.always;
         if is_optional && is_provided(connection, (&service, &build), never_pulled, omissions).await? {
@@ -155,15 +241,13 @@ pub(super) async fn build_images(
         if !build.always {
             build.labels.insert(BUILT_LABEL.to_owned(), "true".to_owned());
         }
-        let reference = build.image.clone();
-        note_line(&format!("Building {reference} for service {service}"));
-        let built = build_job(build, memory.options())?
-            .execute(connection, false)
-            .await;
-        built.with_context(|| format!("the image of service {service} was not built"))?;
-        images.insert(reference);
+        needed.insert(service, build);
     }
-    Ok(images)
+    let built = run_builds(connection, needed, stack, memory.options()).await?;
+    Ok(built
+        .into_iter()
+        .map(|(name, image)| (name, image.digest))
+        .collect())
 }
 
 /// Reports that an operator's images are not built.
@@ -194,13 +278,12 @@ async fn skip_builds(
 }
 
 /// Returns whether the cluster resolves the name of an image that this node has built to another image.
-pub(super) async fn is_shadowed(connection: &Connection, image: &str) -> Result<bool> {
+pub(super) async fn is_shadowed(connection: &Connection, image: &str, digest: &str) -> bool {
     let request = v1::ResolveImageRequest {
         reference: image.to_owned(),
     };
     let resolved = connection.control().resolve_image(request).await;
-    let built = local_image(connection, image).await?.map(|image| image.digest);
-    Ok(resolved.is_ok_and(|resolved| Some(resolved.into_inner().digest) != built))
+    resolved.is_ok_and(|resolved| resolved.get_ref().digest != digest)
 }
 
 /// Pins these images, such as those with `pull_policy: never`, to their digests on the node, so that neither a registry

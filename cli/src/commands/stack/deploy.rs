@@ -7,14 +7,14 @@ use super::{
     Client,
     build::{
         BuildMemory, BuildPolicy, build_confined, build_images, is_shadowed, keep_confined_builds,
-        pin_to_node,
+        pin_to_node, replace_image,
     },
     project::{self, Policy, Seeds},
+    review::{OnLoss, Review},
 };
 use crate::commands::volume::mirror;
 use crate::{
     commands::{
-        node::list_nodes,
         request_id,
         route::warn_of_bad_certificates,
         service::{WaitArgs, list_services, print_warnings},
@@ -23,7 +23,7 @@ use crate::{
     compose_files::{ComposeArgs, ComposeFiles, StackName},
     connect::Connection,
     output::{note_line, one_line, print},
-    progress::Omissions,
+    progress::{FollowOptions, Omissions},
     registry_login,
     response::rpc_error,
     spec::set_default_update,
@@ -31,7 +31,11 @@ use crate::{
 use anyhow::{Context, Result};
 use shoal_api::v1::{self, StackAction};
 use shoal_compose::Loaded;
-use shoal_core::model::{ServiceSpec, StackSpec, is_project_image};
+use shoal_core::{
+    data::volumes::policy::default_policy,
+    model::{ServiceSpec, StackSpec, is_project_image},
+};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DeployArgs {
@@ -68,6 +72,14 @@ pub(crate) struct DeployArgs {
     pub(super) stack: Option<String>,
     #[arg(skip)]
     pub(super) memory: BuildMemory,
+    #[arg(skip)]
+    pub(super) on_loss: OnLoss,
+    /// Whether data without a backup policy gets the cluster's default.
+    #[arg(skip)]
+    pub(super) default_backups: bool,
+    /// The parts of the project that the caller has left out.
+    #[arg(skip)]
+    pub(super) omissions: Omissions,
 }
 
 impl DeployArgs {
@@ -89,6 +101,9 @@ impl DeployArgs {
             },
             stack: None,
             memory: BuildMemory::default(),
+            on_loss: OnLoss::Warn,
+            default_backups: false,
+            omissions: Omissions::default(),
         }
     }
 }
@@ -161,7 +176,12 @@ pub(super) async fn apply(
     mut loaded: Loaded,
     mut spec: StackSpec,
 ) -> Result<()> {
-    let (binds, seeds) = prepare(&connection, &args, &mut loaded, &mut spec).await?;
+    let Prepared {
+        binds,
+        seeds,
+        built,
+        mut review,
+    } = prepare(&connection, &args, &mut loaded, &mut spec).await?;
     // `--plan` must change nothing, including the credentials stored in the cluster.
     if args.with_registry_auth && !args.plan {
         let services = spec.services.values();
@@ -176,12 +196,15 @@ pub(super) async fn apply(
         .values()
         .any(|service| !service.routing.routes.is_empty());
     let prune = args.prune || removes_orphans(&connection, &loaded, &spec.name).await?;
-    let request = v1::DeployStackRequest {
+    let mut request = v1::DeployStackRequest {
+        gate: None,
+        default_backups: args.default_backups,
+        built_images: built,
         spec: Some(spec.into()),
         mirrors: loaded.mirrors.clone(),
         prune,
-        plan: args.plan,
-        request_id: request_id(),
+        plan: true,
+        request_id: String::new(),
         no_resolve_image: args.resolve_image == "never",
         resolve_changed_images: args.resolve_image == "changed",
         project_paths: loaded
@@ -190,6 +213,13 @@ pub(super) async fn apply(
             .filter(|_| args.plan && !args.host_paths)
             .collect(),
     };
+    if review.needs_plan() {
+        preview(&connection, &mut request, &mut review).await?;
+    }
+    if !args.plan {
+        // The id expires, so it is created after the question.
+        (request.gate, request.plan, request.request_id) = (Some(review.gate()?), false, request_id());
+    }
     let response = connection
         .control()
         .deploy_stack(request)
@@ -205,14 +235,45 @@ pub(super) async fn apply(
     if has_routes && !args.plan {
         warn_of_bad_certificates(&connection, &response.changes).await;
     }
-    report(
-        &connection,
-        response,
-        args.plan,
-        (args.wait, args.compose.strict),
-        seeds,
-    )
-    .await
+    report(&connection, response, args.plan, args.wait, review, seeds).await
+}
+
+/// Shows the findings of a dry run. A leader before 0.4 reports no losses and does not keep the default backup policy, so
+/// the request then gets that policy here.
+async fn preview(
+    connection: &Connection,
+    request: &mut v1::DeployStackRequest,
+    review: &mut Review,
+) -> Result<()> {
+    let mut plan = connection.control().deploy_stack(request.clone()).await;
+    if request.default_backups && plan.as_ref().is_ok_and(|plan| plan.get_ref().review.is_none()) {
+        let mut spec = StackSpec::try_from(request.spec.take().unwrap_or_default())?;
+        let reference = spec.name.clone();
+        let deployed = match connection
+            .control()
+            .get_stack(v1::GetStackRequest { reference })
+            .await
+        {
+            Ok(response) => response.into_inner().stack.and_then(|stack| stack.spec),
+            Err(status) if status.code() == tonic::Code::NotFound => None,
+            Err(status) => return Err(rpc_error(status)),
+        };
+        let policy = deployed
+            .map(StackSpec::try_from)
+            .transpose()?
+            .and_then(|stack| stack.backups.default);
+        spec.backups.default = spec
+            .backups
+            .default
+            .or(policy.filter(|policy| *policy == default_policy()));
+        request.spec = Some(spec.into());
+        print_warnings(&[
+            "the managers run an older release, which neither checks for losses nor adds default backups"
+                .to_owned(),
+        ]);
+        plan = connection.control().deploy_stack(request.clone()).await;
+    }
+    review.add_plan(plan)
 }
 
 /// Returns whether `COMPOSE_REMOVE_ORPHANS` prunes the stack. A service of an inactive profile is no orphan.
@@ -235,15 +296,25 @@ async fn removes_orphans(connection: &Connection, loaded: &Loaded, stack: &str) 
     Ok(inactive.is_none())
 }
 
+/// The results of a deploy's work before its request.
+pub(super) struct Prepared {
+    /// The report of the bind mounts.
+    binds: String,
+    /// The seeds of the running stack.
+    seeds: Seeds,
+    /// The digests of the built images, by name.
+    pub(super) built: BTreeMap<String, String>,
+    review: Review,
+}
+
 /// Builds the images, uploads the project's files and completes the spec. Warns of everything that the deploy leaves out.
-/// Returns the report of the binds, and the seeds of the running stack.
 pub(super) async fn prepare(
     connection: &Connection,
     args: &DeployArgs,
     loaded: &mut Loaded,
     spec: &mut StackSpec,
-) -> Result<(String, Seeds)> {
-    let mut omissions = Omissions::default();
+) -> Result<Prepared> {
+    let mut omissions = args.omissions.clone();
     let is_remote = review_target(connection, args, (loaded, spec), &mut omissions).await?;
     let policy = match (args.build, args.no_build) {
         (true, _) => BuildPolicy::All,
@@ -256,26 +327,29 @@ pub(super) async fn prepare(
         build_confined(connection, std::mem::take(&mut builds), spec, args.memory).await?;
     }
     let unnamed = builds.iter().filter(|it| it.1.always);
-    let mut unbuilt =
-        std::collections::BTreeMap::from_iter(unnamed.map(|(name, it)| (name.clone(), it.image.clone())));
-    let mut pinned = loaded.never_pulled.clone();
-    for image in build_images(
+    let mut unbuilt = BTreeMap::from_iter(unnamed.map(|(name, it)| (name.clone(), it.image.clone())));
+    let built = build_images(
         connection,
         builds,
-        (policy, &loaded.never_pulled),
+        spec,
+        policy,
+        &loaded.never_pulled,
         args.memory,
         &mut omissions,
     )
-    .await?
-    {
-        unbuilt.retain(|_, it| *it != image);
-        // Otherwise the service would keep or get an older image of the same name.
-        if args.resolve_image != "always" || is_shadowed(connection, &image).await? {
-            pinned.insert(image);
+    .await?;
+    unbuilt.retain(|_, image| !built.contains_key(image));
+    for (image, digest) in &built {
+        // Otherwise a later deploy would give the service an older image of the same name.
+        if args.resolve_image != "always"
+            || loaded.never_pulled.contains(image)
+            || is_shadowed(connection, image, digest).await
+        {
+            replace_image(spec, image, &format!("{image}@{digest}"));
         }
     }
     keep_confined_builds(connection, spec, unbuilt).await?;
-    pin_to_node(connection, spec, &pinned).await?;
+    pin_to_node(connection, spec, &loaded.never_pulled).await?;
     let binds = project::BindOptions {
         dir: &loaded.project_dir,
         relative: &loaded.project_binds,
@@ -288,14 +362,20 @@ pub(super) async fn prepare(
         is_remote,
         plan: args.plan,
     };
-    let prepared = project::prepare(connection, spec, binds, &mut omissions).await?;
+    let mut review = Review::new(args.compose.strict, args.on_loss);
+    let (binds, seeds) = project::prepare(connection, spec, binds, &mut omissions, &mut review).await?;
     // Only the final mounts show whether a service has writable data.
     let services = spec.services.iter_mut();
     services
         .filter(|(name, _)| !loaded.with_update_config.contains(*name))
         .for_each(|(_, service)| set_default_update(service));
-    omissions.report(args.compose.strict, "The stack was not changed.")?;
-    Ok(prepared)
+    review.add_omissions(omissions);
+    Ok(Prepared {
+        binds,
+        seeds,
+        built,
+        review,
+    })
 }
 
 /// Reports the parts of the project that do not suit this cluster. Returns whether the cluster is remote, if that matters.
@@ -322,9 +402,6 @@ async fn review_target(
              them, or confirm it with --host-paths"
         ));
     }
-    if !loaded.multi_node_warnings.is_empty() && list_nodes(connection).await?.len() > 1 {
-        omissions.0.extend_from_slice(&loaded.multi_node_warnings);
-    }
     Ok(is_remote)
 }
 
@@ -333,29 +410,37 @@ pub(super) async fn report(
     connection: &Connection,
     response: v1::DeployStackResponse,
     plan: bool,
-    (wait, strict): (WaitArgs, bool),
+    wait: WaitArgs,
+    mut review: Review,
     earlier: Seeds,
 ) -> Result<()> {
-    print_warnings(&response.warnings);
+    review.add(&response);
     print(&describe(&response, plan))?;
-    if !plan && !wait.detach {
+    if plan {
+        return review.check_strict();
+    }
+    if !wait.detach {
         mirror::follow_deploy(connection, &response).await?;
     }
     let remaining = response
         .changes
         .into_iter()
         .filter(|change| change.action() != StackAction::Remove);
-    let ids: Vec<_> = remaining.filter_map(|change| change.service_id).collect();
-    if plan {
-        Ok(())
-    } else {
-        let check = async |has_failed| {
-            earlier
-                .verify_replacements(connection, &response.id, has_failed)
-                .await
-        };
-        wait.wait_and_check(connection, ids, strict, check).await
-    }
+    let revisions =
+        BTreeMap::from_iter(remaining.filter_map(|change| Some((change.service_id?, change.revision))));
+    let options = FollowOptions {
+        services: revisions.keys().cloned().collect(),
+        revisions,
+        warnings: review.warnings,
+        strict: review.is_strict,
+        quiet: wait.quiet,
+    };
+    let check = async |has_failed| {
+        earlier
+            .verify_replacements(connection, &response.id, has_failed)
+            .await
+    };
+    wait.wait_and_check(connection, options, check).await
 }
 
 /// Formats one line per network, service and changed setting, each followed by its differences.
@@ -385,7 +470,8 @@ fn describe_one(text: &mut String, action: StackAction, plan: bool, (subject, de
         (StackAction::Create, false) => "Creating",
         (StackAction::Update, false) => "Updating",
         (StackAction::Remove, false) => "Removing",
-        (StackAction::Keep | StackAction::Unspecified, false) => "Keeping",
+        (StackAction::Keep, false) => "Keeping",
+        (StackAction::Unspecified, false) => "Deploying",
         (StackAction::Create, true) => "Would create",
         (StackAction::Update, true) => "Would update",
         (StackAction::Remove, true) => "Would remove",

@@ -18,6 +18,7 @@ pub(crate) async fn prepare(client: &Client, name: &str) -> Result<Option<StackS
         mut files,
         stack,
         context,
+        ..
     } = Project::find(&ComposeArgs::default(), client.host.to.as_deref())?;
     if !files.activate(&[name]) {
         return Ok(None);
@@ -39,7 +40,12 @@ pub(crate) async fn prepare(client: &Client, name: &str) -> Result<Option<StackS
     let image = spec.services.get(name).map(|it| &it.task.container.image);
     loaded.builds.retain(|_, it| Some(&it.image) == image);
     // The other services decide which of the shared folders are data.
-    deploy::prepare(&connection, &args, &mut loaded, &mut spec).await?;
+    for (image, digest) in deploy::prepare(&connection, &args, &mut loaded, &mut spec)
+        .await?
+        .built
+    {
+        super::build::replace_image(&mut spec, &image, &format!("{image}@{digest}"));
+    }
     let mut service = spec.services.remove(name).context("the service is not active")?;
     let container = &mut service.task.container;
     for shared in [

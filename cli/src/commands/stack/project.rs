@@ -74,6 +74,7 @@ pub(super) async fn prepare(
     stack: &mut StackSpec,
     request: BindOptions<'_>,
     omissions: &mut Omissions,
+    review: &mut super::review::Review,
 ) -> Result<(String, Seeds)> {
     let mut project = Project {
         dir: request.dir.to_owned(),
@@ -114,7 +115,8 @@ pub(super) async fn prepare(
     let lines = report::project_binds(stack, &project, (&plans, &images), &cluster);
     let lines = lines + &report::absolute_binds(stack, &project);
     let lines = lines
-        + &replaced_files::restart_users(connection, stack, (&project, &plans, &images), &cluster).await?;
+        + &replaced_files::restart_users(connection, stack, (&project, &plans, &images), &cluster, review)
+            .await?;
     mounts::rewrite(stack, &project, &plans, &images);
     Ok((lines, Seeds::of(cluster.running.values())))
 }

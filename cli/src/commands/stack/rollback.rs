@@ -2,7 +2,11 @@
 //!
 //! It needs neither the Compose file nor a registry: the revision records the image digests.
 
-use super::{Client, deploy, project::Seeds};
+use super::{
+    Client, deploy,
+    project::Seeds,
+    review::{OnLoss, Review},
+};
 use crate::{
     commands::{request_id, service::WaitArgs},
     complete::{Names, names},
@@ -22,6 +26,9 @@ pub(crate) struct RollbackArgs {
     /// Show the changes without applying them
     #[arg(long)]
     plan: bool,
+    /// Fail on any warning
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     wait: WaitArgs,
     /// Stack name or ID
@@ -32,14 +39,22 @@ pub(crate) struct RollbackArgs {
 pub(crate) async fn run(client: &Client, args: RollbackArgs) -> Result<()> {
     let connection = client.connect().await?;
     let seeds = Seeds::of_stack(&connection, &args.stack).await?;
-    let request = v1::RollbackStackRequest {
+    let mut request = v1::RollbackStackRequest {
         reference: args.stack,
         to: args.to,
         prune: args.prune,
-        plan: args.plan,
+        plan: true,
         request_id: request_id(),
+        gate: None,
     };
+    let mut review = Review::new(args.strict, OnLoss::Warn);
+    if !args.plan {
+        if review.needs_plan() {
+            review.add_plan(connection.control().rollback_stack(request.clone()).await)?;
+        }
+        (request.gate, request.plan) = (Some(review.gate()?), false);
+    }
     let result = connection.control().rollback_stack(request).await;
     let response = result.map_err(rpc_error)?.into_inner();
-    deploy::report(&connection, response, args.plan, (args.wait, false), seeds).await
+    deploy::report(&connection, response, args.plan, args.wait, review, seeds).await
 }

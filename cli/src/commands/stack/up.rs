@@ -5,29 +5,27 @@ use super::{
     build::BuildMemory,
     deploy::{self, DeployArgs},
     destination::{Destination, FOLDER_LABEL, services_of},
+    review::OnLoss,
     watch::Watcher,
 };
 use crate::{
     commands::{
-        backup::{DEFAULT_STORE, default_policy},
         now,
         service::{get_service, list_services},
     },
     compose_files::{ComposeArgs, Project},
     connect::Connection,
-    failure::Exit,
     output::{note_line, one_line, print},
     progress::Omissions,
     response::rpc_error,
     signals::wait_for_signal,
-    terminal::confirm_or_require_force,
     units::rfc3339,
 };
 use anyhow::{Result, ensure};
 use shoal_api::v1;
 use shoal_compose::{Loaded, WatchAction};
-use shoal_core::model::{HttpRoute, MountSource, Protocol, RestartCondition, RoutingSettings, StackSpec};
-use std::{collections::BTreeSet, net::SocketAddr};
+use shoal_core::model::{HttpRoute, Protocol, RestartCondition, RoutingSettings, StackSpec};
+use std::net::SocketAddr;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct UpArgs {
@@ -48,16 +46,22 @@ pub(crate) struct UpArgs {
     /// Remove services that are not in the Compose file, or in no active profile
     #[arg(long, visible_alias = "remove-orphans")]
     prune: bool,
+    /// Build the images, which is the default
+    #[arg(long, conflicts_with = "no_build")]
+    build: bool,
     /// Build no image, and use the existing ones
     #[arg(long)]
     no_build: bool,
     /// Send registry credentials to the cluster, so that nodes can pull the images
     #[arg(long)]
     with_registry_auth: bool,
+    /// Treat relative bind mounts as paths on the nodes, and upload no project files
+    #[arg(long, conflicts_with = "ship_files")]
+    host_paths: bool,
     /// Also upload files and read-only directories that the running stack mounts as host paths or data
     #[arg(long)]
     ship_files: bool,
-    /// Do not ask before removing routes, volume mounts or backup policies, or replacing another folder's stack
+    /// Do not ask before a loss of data, backups or routes, or before replacing another folder's stack
     #[arg(long)]
     force: bool,
 }
@@ -104,9 +108,16 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
 
 async fn deploy(destination: &mut Destination, args: &UpArgs, start: &str) -> Result<()> {
     let (project, client, is_dev) = (&mut destination.project, &destination.client, destination.is_dev);
-    let deploy = DeployArgs {
+    let mut deploy = DeployArgs {
+        on_loss: match (args.force, is_dev) {
+            (true, _) => OnLoss::Accept,
+            (false, true) => OnLoss::Warn,
+            (false, false) => OnLoss::Ask,
+        },
+        default_backups: !is_dev,
+        host_paths: args.host_paths,
         prune: args.prune,
-        build: !args.no_build,
+        build: args.build || !args.no_build,
         no_build: args.no_build,
         plan: args.plan,
         ship_files: args.ship_files,
@@ -135,8 +146,8 @@ async fn deploy(destination: &mut Destination, args: &UpArgs, start: &str) -> Re
         });
         adapt_for_development(&mut spec, &loaded, start);
     } else {
-        shared_parts(project, &loaded).report(args.compose.strict, "The stack was not changed.")?;
-        protect(&connection, &mut spec, args).await?;
+        deploy.omissions = shared_parts(project, &loaded);
+        deploy.omissions.0.extend(skipped_override(project));
     }
     deploy::apply(connection.clone(), deploy, loaded, spec).await?;
     if args.plan {
@@ -174,6 +185,19 @@ fn adapt_for_development(spec: &mut StackSpec, loaded: &Loaded, start: &str) {
     }
 }
 
+/// Returns a warning about an override file that the target leaves out. A target with further files of its own gets a note.
+fn skipped_override(project: &Project) -> Option<String> {
+    let file = project.skipped_override.as_ref()?;
+    if project.files.options.files.len() > 1 {
+        note_line(&format!("shoal: note: {file} is not among the target's files"));
+        return None;
+    }
+    Some(format!(
+        "{file} is left out, since such files are usually for development; add it to the target's `files` to apply it, or name \
+         the files with -c"
+    ))
+}
+
 /// Describes what a target shares with others, although it is meant to be separate.
 fn shared_parts(project: &Project, loaded: &Loaded) -> Omissions {
     let leak = "a service reads .env through env_file, although the target has its own variables; override env_file in the target's file";
@@ -188,115 +212,6 @@ fn shared_parts(project: &Project, loaded: &Loaded) -> Omissions {
         fixed
             .chain(project.files.leaks_default_variables().then(|| leak.to_owned()))
             .collect(),
-    )
-}
-
-/// Gives a target's data the default backup policy, and asks before the deploy removes a route, a mount or a policy.
-async fn protect(connection: &Connection, spec: &mut StackSpec, args: &UpArgs) -> Result<()> {
-    let old: StackSpec = match connection
-        .control()
-        .get_stack(v1::GetStackRequest {
-            reference: spec.name.clone(),
-        })
-        .await
-    {
-        Ok(response) => {
-            let found = response
-                .into_inner()
-                .stack
-                .and_then(|it| it.spec)
-                .filter(|it| it.name == spec.name);
-            found.map(TryInto::try_into).transpose()?.unwrap_or_default()
-        }
-        Err(status) if status.code() == tonic::Code::NotFound => StackSpec::default(),
-        Err(status) => return Err(rpc_error(status)),
-    };
-    let mut lost = dropped_volumes(&old, spec);
-    if spec.backups.default.is_none() {
-        let had_default = old.backups.default == Some(default_policy());
-        lost.extend(
-            old.backups
-                .default
-                .filter(|_| !had_default)
-                .map(|_| "the stack's backup policy".to_owned()),
-        );
-        let has_data = spec.services.values().any(crate::spec::has_writable_data);
-        if had_default || (has_data && gets_default_policy(connection, old.services.is_empty()).await?) {
-            spec.backups.default = Some(default_policy());
-        } else if has_data && spec.backups.volumes.is_empty() {
-            note_line("The stack's data gets no backups: set x-shoal.backup in the compose file.");
-        }
-    }
-    let policies = old
-        .backups
-        .volumes
-        .keys()
-        .filter(|it| !spec.backups.volumes.contains_key(*it));
-    lost.extend(policies.map(|it| format!("the backup policy of {it}")));
-    let kept = BTreeSet::from_iter(
-        spec.services
-            .values()
-            .flat_map(|it| &it.routing.routes)
-            .map(HttpRoute::key),
-    );
-    let replaced = old
-        .services
-        .iter()
-        .filter(|(name, _)| args.prune || spec.services.contains_key(*name));
-    let routes = replaced
-        .flat_map(|(_, it)| &it.routing.routes)
-        .filter(|it| !kept.contains(&it.key()));
-    lost.extend(routes.map(|it| format!("the route {}{}", it.host, it.path)));
-    match confirm_or_require_force(
-        lost.is_empty() || args.plan || args.force,
-        &one_line(&Vec::from_iter(lost).join(", ")),
-    )? {
-        true => Ok(()),
-        false => Err(Exit(1).into()),
-    }
-}
-
-/// Describes the named volumes in whose place a service would get a folder that lasts no longer than its container.
-fn dropped_volumes(old: &StackSpec, new: &StackSpec) -> BTreeSet<String> {
-    let mut dropped = BTreeSet::new();
-    for (key, service) in &new.services {
-        let lasting = Vec::from_iter(
-            service
-                .task
-                .container
-                .mounts
-                .iter()
-                .filter(|it| !matches!(it.source, MountSource::Volume { name: None, .. })),
-        );
-        for mount in old
-            .services
-            .get(key)
-            .into_iter()
-            .flat_map(|it| &it.task.container.mounts)
-        {
-            if let MountSource::Volume { name: Some(name), .. } = &mount.source
-                && lasting
-                    .iter()
-                    .all(|it| it.target != mount.target && it.source != mount.source)
-            {
-                dropped.insert(format!("the mount of volume {name} at {} in {key}", mount.target));
-            }
-        }
-    }
-    dropped
-}
-
-/// An operator may not add retention to data that has backups, so only a new stack of an operator gets the policy.
-async fn gets_default_policy(connection: &Connection, is_new: bool) -> Result<bool> {
-    let user = connection
-        .users()
-        .who_am_i(v1::WhoAmIRequest {})
-        .await
-        .map_err(rpc_error)?
-        .into_inner();
-    Ok(
-        user.backup_stores.iter().any(|it| it == DEFAULT_STORE)
-            && (is_new || !connection.is_confined().await),
     )
 }
 

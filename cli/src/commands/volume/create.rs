@@ -14,7 +14,7 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
-use shoal_core::{data::volumes::warnings, model::VolumeDriver};
+use shoal_core::{model::VolumeDriver, review};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -50,7 +50,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
         // Store the settings first, so that invalid ones leave no volume behind.
         let settings = args.backup.settings(&connection, &request.name).await?;
         let mut found = update::save(&connection, &request.name, settings).await?;
-        found.retain(|text| !text.starts_with(warnings::UNKNOWN_VOLUME));
+        found.retain(|text| !text.starts_with(review::data::UNKNOWN_VOLUME));
         print_warnings(&found);
     }
     let response = connection.local().volume_create(request).await;
@@ -62,7 +62,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
             name: volume.driver,
             options: volume.options,
         };
-        print_warnings(warnings::of_driver(&volume.name, &driver).as_slice());
+        print_warnings(review::data::of_driver(&volume.name, &driver).as_slice());
     }
     print(&format!("{}\n", volume.name))
 }

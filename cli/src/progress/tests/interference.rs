@@ -1,8 +1,10 @@
 //! Tests of services that another command removes or changes during the wait, and of the task whose output is shown.
 
 use super::{SNAPSHOT_END, World};
-use crate::progress::{Outcome, WatchEvent};
-use shoal_core::model::{DesiredState, REMOVE_AT_END, RestartCondition, TaskState};
+use crate::progress::{Outcome, Progress, WatchEvent};
+use shoal_core::model::{
+    DesiredState, REMOVE_AT_END, RestartCondition, TaskState, Timestamp, UpdateState, UpdateStatus, WallTime,
+};
 
 #[test]
 fn removed_service_fails_unless_it_removes_itself() {
@@ -55,4 +57,27 @@ fn output_is_that_of_a_failed_task_of_the_watched_revision() {
         world.progress.failed_task(world.clock),
         Some(("web.1".to_owned(), new.id))
     );
+}
+
+#[test]
+fn a_rollback_that_ends_before_the_watch_begins_is_a_failure() {
+    let mut world = World::new(0);
+    let id = world.service.id.to_string();
+    world.progress = Progress::new(std::slice::from_ref(&id));
+    world.progress.expect_revisions(&[(id, 2)].into());
+    world.service.update = Some(UpdateStatus {
+        state: UpdateState::RolledBack,
+        message: "a task failed".to_owned(),
+        revision: 1,
+        since: Timestamp::ZERO,
+        started_at: WallTime(0),
+        finished_at: None,
+        monitor_until: None,
+        canary: None,
+        moved_routes: Vec::new(),
+    });
+    world.send_service();
+    world.progress.handle(SNAPSHOT_END, world.clock);
+    let reason = "web runs its earlier revision again: a task failed";
+    assert_eq!(world.advance(1), Some(Outcome::Failed(reason.to_owned())));
 }

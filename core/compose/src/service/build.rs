@@ -39,6 +39,16 @@ pub struct Build {
     pub shm_bytes: Option<u64>,
     /// Additional names for the image.
     pub tags: Vec<String>,
+    /// The images that replace these names in the Dockerfile.
+    pub contexts: BTreeMap<String, BuildContext>,
+}
+
+/// An entry of `additional_contexts`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BuildContext {
+    Image(String),
+    /// The image of another service.
+    Service(String),
 }
 
 /// A secret for `RUN --mount=type=secret`.
@@ -79,6 +89,7 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>
                     .collect();
             }
             "target" => build.target = reader.text(&inner).unwrap_or_default(),
+            "additional_contexts" => build.contexts = contexts(reader, &inner),
             "labels" => build.labels = reader.plain_pairs(&inner),
             "network" => build.network = network(reader, &inner),
             "no_cache" => build.no_cache = reader.boolean(&inner).unwrap_or_default(),
@@ -102,6 +113,25 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>
     }
     build.dockerfile = dockerfile.map(|(path, _)| paths::absolute(&path, &build.context, home));
     build
+}
+
+fn contexts(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<String, BuildContext> {
+    let mut contexts = BTreeMap::new();
+    for (name, source) in reader.plain_pairs(field) {
+        if let Some(image) = source.strip_prefix("docker-image://") {
+            contexts.insert(name, BuildContext::Image(image.to_owned()));
+        } else if let Some(service) = source.strip_prefix("service:") {
+            contexts.insert(name, BuildContext::Service(service.to_owned()));
+        } else {
+            reader.warn(
+                field,
+                format!(
+                    "ignored: expected docker-image://IMAGE or service:NAME for {name:?}, found {source:?}"
+                ),
+            );
+        }
+    }
+    contexts
 }
 
 /// Reads the network for RUN steps. Only services can join cluster networks.

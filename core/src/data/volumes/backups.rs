@@ -1,6 +1,12 @@
 //! Finds the backup policy, the hooks and the repository of a volume, and the volumes of lost nodes.
 
-use super::{has, holds::is_lost, identity, is_path, raw_names, reports, usage};
+use super::{
+    has,
+    holds::is_lost,
+    identity, is_path,
+    policy::{Ownership, combine},
+    raw_names, reports, usage,
+};
 use crate::{
     model::{
         Backup, BackupHooks, BackupPolicy, BackupStore, Node, NodeId, NodeState, OperationKind, Service,
@@ -16,7 +22,7 @@ use std::{
 };
 
 /// The backup policy of each volume that has one, by node and name.
-pub type Policies<'a> = BTreeMap<NodeId, BTreeMap<String, &'a BackupPolicy>>;
+pub type Policies = BTreeMap<NodeId, BTreeMap<String, BackupPolicy>>;
 
 /// The repository of one replica of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,9 +109,9 @@ pub(crate) fn stack_policies(spec: &StackSpec) -> impl Iterator<Item = &BackupPo
     spec.backups.default.iter().chain(spec.backups.volumes.values())
 }
 
-/// Returns the policy of every volume. A volume's own takes precedence over its stack's.
-pub fn policies(view: &StoreView) -> Policies<'_> {
-    let mut policies = Policies::new();
+/// Returns the policy of every volume: its own, or else the combination of those of the stacks that mount it.
+pub fn policies(view: &StoreView) -> Policies {
+    let mut claims = BTreeMap::<_, Vec<_>>::new();
     for stack in view
         .stacks()
         .filter(|stack| stack_policies(&stack.spec).next().is_some())
@@ -113,24 +119,28 @@ pub fn policies(view: &StoreView) -> Policies<'_> {
         let backups = &stack.spec.backups;
         let services = view.services_of_stack(&stack.id);
         for user in services.flat_map(|service| usage::users_of_service(view, service)) {
-            let of_node = policies.entry(user.node.clone()).or_default();
-            for raw in raw_names(&user.service.spec.task.container) {
-                let name =
-                    || templates::volume_name(view, (&user.service.id, &user.slot), Some(&user.node), raw);
-                if let Some(policy) = backups.volumes.get(raw)
-                    && let Some(name) = name().filter(|name| user.volumes.contains(name))
-                {
-                    of_node.insert(name, policy);
+            let container = &user.service.spec.task.container;
+            let expand = |raw: &str| {
+                templates::volume_name(view, (&user.service.id, &user.slot), Some(&user.node), raw)
+            };
+            let written =
+                BTreeMap::from_iter(raw_names(container).filter_map(|raw| Some((expand(raw)?, raw))));
+            for name in &user.volumes {
+                let raw = written.get(name).copied().unwrap_or(name);
+                if let Some(policy) = backups.volumes.get(raw).or(backups.default.as_ref()) {
+                    let claim = (Ownership::of(&stack.spec.name, container, raw), policy);
+                    claims
+                        .entry((user.node.clone(), name.clone()))
+                        .or_default()
+                        .push(claim);
                 }
             }
-            for (name, policy) in user
-                .volumes
-                .into_iter()
-                .filter_map(|name| Some((name, backups.default.as_ref()?)))
-            {
-                of_node.entry(name).or_insert(policy);
-            }
         }
+    }
+    let mut policies = Policies::new();
+    for ((node, name), claims) in claims {
+        let combined = combine(view, &name, &claims).map(|policy| (name, policy));
+        policies.entry(node).or_default().extend(combined);
     }
     for (volume, policy) in view
         .cluster_volumes()
@@ -140,7 +150,7 @@ pub fn policies(view: &StoreView) -> Policies<'_> {
             policies
                 .entry(node.id.clone())
                 .or_default()
-                .insert(volume.name.clone(), policy);
+                .insert(volume.name.clone(), policy.clone());
         }
     }
     policies

@@ -178,7 +178,7 @@ fn expired_operations(view: &StoreView, now: WallTime) -> Option<Chore> {
 fn most_overdue(
     view: &StoreView,
     node: &NodeId,
-    policies: &BTreeMap<String, &BackupPolicy>,
+    policies: &BTreeMap<String, BackupPolicy>,
     now: WallTime,
 ) -> Option<(WallTime, OperationRequest)> {
     let is_present = |name: &str| {
@@ -224,7 +224,7 @@ fn most_overdue(
     // a slower schedule stay out, since more backups would shorten the time that their retention covers.
     let mut names = usage::group(&usage::users_on(view, node), [name.clone()].into());
     let period = policy.period(now).unwrap_or(Duration::MAX);
-    let is_as_frequent = |other: &&BackupPolicy| other.period(now).is_some_and(|other| other <= period);
+    let is_as_frequent = |other: &BackupPolicy| other.period(now).is_some_and(|other| other <= period);
     names.retain(|other| {
         other == name || (is_present(other) && policies.get(other).is_some_and(is_as_frequent))
     });

@@ -4,6 +4,7 @@
 
 use super::{
     owners::{overlap, pattern},
+    policy::{self, Ownership},
     raw_names,
 };
 use crate::{model::BackupPolicy, store::StoreView};
@@ -14,6 +15,7 @@ pub(crate) struct CoveredData<'a> {
     /// The name or path, with `*` for the part that a template generates.
     pub(crate) name: String,
     pub(crate) stack: &'a str,
+    pub(crate) ownership: Ownership,
     pub(crate) policy: &'a BackupPolicy,
 }
 
@@ -39,6 +41,7 @@ impl<'a> Coverage<'a> {
                     Some(CoveredData {
                         name: name.unwrap_or_else(|| raw.clone()),
                         stack: &stack.spec.name,
+                        ownership: Ownership::of(&stack.spec.name, &service.spec.task.container, raw),
                         policy,
                     })
                 }));
@@ -49,6 +52,15 @@ impl<'a> Coverage<'a> {
 
     pub(crate) fn all(&self) -> &[CoveredData<'a>] {
         &self.0
+    }
+
+    /// Returns the combination of the policies that may apply to a name or pattern.
+    pub(crate) fn policy(&self, view: &StoreView, name: &str) -> Option<BackupPolicy> {
+        let claims = self
+            .matching(name)
+            .into_iter()
+            .map(|data| (data.ownership, data.policy));
+        policy::combine(view, name, &Vec::from_iter(claims))
     }
 
     /// Returns the entries that may apply to a name or pattern.

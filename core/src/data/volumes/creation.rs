@@ -1,9 +1,9 @@
 //! Decides whether a task may create data on a node, or would then start empty while its data is elsewhere.
 
-use super::{backups, has, holds, identity, is_path, names, noun, raw_names, usage};
+use super::{backups, has, holds, identity, is_path, names, noun, raw_names, unclaimed, usage};
 use crate::{
     data::{host_paths, mirror::placement::wait_reason},
-    model::{ContainerSpec, Node, Service, Slot, Task},
+    model::{ContainerSpec, Node, Service, Slot, Task, TaskSpec},
     request::rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
@@ -17,7 +17,8 @@ pub(crate) fn obstacle(view: &StoreView, task: &Task, node: &Node) -> Option<Str
     }
     let names = names(view, (&service.id, &task.slot), Some(&node.id), spec);
     names.iter().find_map(|name| match task.slot {
-        Slot::Replica(_) => left_behind(view, (service, &task.slot), node, name),
+        Slot::Replica(_) => meant_copy(view, service, &task.slot, spec, node, name)
+            .map(|other| left_behind(name, node, other)),
         Slot::Node(_) => not_recovered(view, (service, &task.slot), node, name),
     })
 }
@@ -64,11 +65,7 @@ pub(super) fn has_written(
 }
 
 /// Returns the node on which the same replica of another service of the stack has the data, if this one may run there.
-pub(super) fn shared_node<'a>(
-    view: &'a StoreView,
-    (service, slot): (&Service, &Slot),
-    name: &str,
-) -> Option<&'a Node> {
+fn shared_node<'a>(view: &'a StoreView, (service, slot): (&Service, &Slot), name: &str) -> Option<&'a Node> {
     let Slot::Replica(number) = slot else { return None };
     let others = view
         .services_of_stack(service.stack.as_ref()?)
@@ -81,34 +78,33 @@ pub(super) fn shared_node<'a>(
     })
 }
 
-/// Describes data of a replica that is on another node than the rest of its data.
-fn left_behind(
-    view: &StoreView,
-    (service, slot): (&Service, &Slot),
+/// Returns the node whose copy of the data the replica is meant to get, if it would get an empty one on `node`.
+pub(crate) fn meant_copy<'a>(
+    view: &'a StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
     node: &Node,
-    name: &str,
-) -> Option<String> {
+    name: &String,
+) -> Option<&'a Node> {
     if has(view, node, name) {
         return None;
     }
-    // The first replica is also meant to get a volume that a user has filled for it.
-    let is_prepared = |other: &Node| {
-        *slot == Slot::Replica(1)
-            && !is_path(name)
-            && identity::record(other, name).is_some_and(|it| it.filled && it.writers.is_empty())
-            && has(view, other, name)
-            && super::is_allowed(other, &service.spec.task)
-    };
-    let other = view
+    let found = view
         .nodes()
-        .find(|other| has_written(view, (service, slot), other, name) || is_prepared(other))
+        .find(|other| unclaimed::could_mean(view, service, slot, spec, other, name));
+    found
         .map(AsRef::as_ref)
-        .or_else(|| shared_node(view, (service, slot), name))?;
+        .or_else(|| shared_node(view, (service, slot), name))
+}
+
+/// Describes data of a replica that is on another node than the rest of its data.
+fn left_behind(name: &str, node: &Node, other: &Node) -> String {
     let (kind, here, there) = (noun(name), node.name(), other.name());
-    Some(format!(
+    format!(
         "{kind} {name} is on node {there}, but the task's other data is on node {here}: move it (shoal volume --node \
          {there} move {name} --to {here}), or mount another {kind} to start with an empty one"
-    ))
+    )
 }
 
 /// Describes a lost node's data of a global service that `node` may be meant to take over, because it has that

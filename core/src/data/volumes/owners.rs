@@ -99,7 +99,7 @@ pub(crate) fn overlap(one: &str, other: &str) -> bool {
     }
 }
 
-pub(super) fn pattern(name: &str, service: &str) -> String {
+pub(crate) fn pattern(name: &str, service: &str) -> String {
     let name = name
         .replace(char::is_whitespace, "")
         .replace("{{.Task.Name}}", "{{.Service.Name}}.{{}}");

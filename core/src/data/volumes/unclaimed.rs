@@ -2,8 +2,8 @@
 //! name.
 
 use super::{
-    DataLocation, creation::has_written, has, holds, identity, is_allowed, is_path, names, noun, raw_names,
-    successor,
+    DataLocation, creation::has_written, has, holds, identity, is_allowed, is_path, names, noun,
+    owners::has_prefix, raw_names, successor, writers::writable_mounts,
 };
 use crate::{
     data::host_paths,
@@ -11,11 +11,13 @@ use crate::{
     plan::orchestrator::tasks::is_live,
     store::StoreView,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 /// The evidence that a copy is the replica's data, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Evidence {
+    /// The constraints exclude the node, but no separate copy can be intended; see `needs_this_copy`.
+    Excluded,
     /// Only the name matches.
     Empty,
     Filled,
@@ -36,33 +38,13 @@ pub(super) fn locations(
     slot: &Slot,
     spec: &TaskSpec,
 ) -> Vec<DataLocation> {
-    let raw: BTreeSet<&String> = raw_names(&spec.container).collect();
-    let has_template = raw.iter().any(|name| name.contains("{{"));
+    let has_template = raw_names(&spec.container).any(|name| name.contains("{{"));
     let names_on = |node: Option<&NodeId>| names(view, (&service.id, slot), node, spec);
     let everywhere = names_on(None);
-    let evidence = |node: &Node, name: &String| {
-        if !has(view, node, name) || successor(view, node, name).is_some() {
-            return None;
-        }
-        match (
-            has_written(view, (service, slot), node, name),
-            is_allowed(node, spec),
-        ) {
-            (true, true) => Some(Evidence::Written),
-            (true, false) => Some(Evidence::WrittenElsewhere),
-            (false, false) => None,
-            // An expanded template is specific to this replica, so only literal names can be taken by another.
-            _ if raw.contains(name) && is_claimed(view, (service, slot), node, name) => None,
-            _ if is_path(name) && !host_paths::is_data(view, name) => None,
-            _ if !holds::is_stray(view, node, name) => Some(Evidence::Used),
-            _ if identity::record(node, name).is_some_and(|it| !it.filled) => Some(Evidence::Empty),
-            _ => Some(Evidence::Filled),
-        }
-    };
     let candidate = |node: &Arc<Node>| {
         let here = has_template.then(|| names_on(Some(&node.id)));
         let names = here.as_ref().unwrap_or(&everywhere).iter().rev();
-        let found = names.filter_map(|name| Some((evidence(node, name)?, name)));
+        let found = names.filter_map(|name| Some((evidence(view, service, slot, spec, node, name)?, name)));
         let (evidence, name) = found.max_by_key(|(evidence, _)| *evidence)?;
         Some((evidence, DataLocation::at(node, name.clone())))
     };
@@ -72,6 +54,91 @@ pub(super) fn locations(
         .into_iter()
         .filter(|(evidence, _)| Some(*evidence) == strongest);
     best.map(|(_, location)| location).collect()
+}
+
+/// Returns whether the replica may be meant to get the node's copy, so that an empty one must not take its place.
+///
+/// Further replicas create copies of their own, and so does a global service on each node.
+pub(super) fn could_mean(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+    node: &Node,
+    name: &String,
+) -> bool {
+    match evidence(view, service, slot, spec, node, name) {
+        Some(Evidence::Written | Evidence::WrittenElsewhere | Evidence::Excluded) => true,
+        Some(Evidence::Used | Evidence::Filled) if *slot == Slot::Replica(1) && !is_path(name) => {
+            identity::record(node, name)
+                .is_some_and(|record| record.writers.values().all(|number| *number > 0))
+        }
+        Some(Evidence::Used | Evidence::Filled | Evidence::Empty) | None => false,
+    }
+}
+
+fn evidence(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+    node: &Node,
+    name: &String,
+) -> Option<Evidence> {
+    if !has(view, node, name) || successor(view, node, name).is_some() {
+        return None;
+    }
+    match (
+        has_written(view, (service, slot), node, name),
+        is_allowed(node, spec),
+    ) {
+        (true, true) => Some(Evidence::Written),
+        (true, false) => Some(Evidence::WrittenElsewhere),
+        (false, false) => {
+            needs_this_copy(view, service, slot, spec, node, name).then_some(Evidence::Excluded)
+        }
+        // An expanded template is specific to this replica, so only literal names can be taken by another.
+        _ if raw_names(&spec.container).any(|raw| raw == name)
+            && is_claimed(view, (service, slot), node, name) =>
+        {
+            None
+        }
+        _ if is_path(name) && !host_paths::is_data(view, name) => None,
+        _ if !holds::is_stray(view, node, name) => Some(Evidence::Used),
+        _ if identity::record(node, name).is_some_and(|it| !it.filled) => Some(Evidence::Empty),
+        _ => Some(Evidence::Filled),
+    }
+}
+
+/// Returns whether the same replica of another service has written to the volume, and this one continues its work:
+/// because it only reads the volume, or because the volume is named after the writer's stack.
+fn needs_this_copy(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    spec: &TaskSpec,
+    node: &Node,
+    name: &str,
+) -> bool {
+    let only_reads = writable_mounts(&spec.container).all(|(data, _)| data != name && !data.contains("{{"));
+    let has_same_prefix = |writer: &str| {
+        writer
+            .split_once('_')
+            .is_some_and(|(stack, _)| has_prefix(name, stack))
+    };
+    let is_sibling = |writer: &str| {
+        view.service_by_name(writer).is_some_and(|other| {
+            other.stack == service.stack && raw_names(&other.spec.task.container).any(|raw| raw == name)
+        })
+    };
+    let mut writers = identity::record(node, name)
+        .into_iter()
+        .flat_map(|record| &record.writers);
+    !is_path(name)
+        && writers.any(|(writer, number)| {
+            // `sharing` decides between the services of a stack that still share the volume.
+            Slot::Replica(*number) == *slot && !is_sibling(writer) && (only_reads || has_same_prefix(writer))
+        })
 }
 
 /// Describes the choice that a user must make if several of `locations` could be the data that the task writes to.

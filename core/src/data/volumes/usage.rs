@@ -1,10 +1,11 @@
 //! Determines which services use which volumes on a node, and which volumes must therefore stay together.
 
-use super::{has, is_path, names, raw_names};
+use super::{has, identity::enclosing, is_path, names, raw_names};
 use crate::{
     data::host_paths,
-    model::{HostPath, Node, NodeId, Service, Slot},
+    model::{DataRecord, HostPath, Node, NodeId, Service, Slot},
     plan::orchestrator::tasks::{is_live, is_stopping},
+    request::limits::MAX_OPERATION_VOLUMES,
     store::StoreView,
 };
 use std::{
@@ -173,9 +174,39 @@ pub fn pinning_groups(view: &StoreView, node: &NodeId) -> Vec<BTreeSet<String>> 
     pinned_by(&users_on(view, node))
 }
 
-/// Like [`pinning_groups`], but joins the groups that move together because of `near` rules or shared namespaces.
+/// Returns the groups of volumes that a drain moves. Unlike [`pinning_groups`], this joins those with `near` rules or
+/// shared namespaces, and adds the idle data of each stack, whose next deploy may need all of it on one node.
 pub fn moving_groups(view: &StoreView, node: &NodeId) -> Vec<BTreeSet<String>> {
-    pinned_by(&with_neighbours(view, users_on(view, node)))
+    let mut by_stack = BTreeMap::<_, Vec<String>>::new();
+    for (name, record) in view.node(node).into_iter().flat_map(|node| idle_data(view, node)) {
+        let stack = record
+            .writers
+            .keys()
+            .next()
+            .and_then(|writer| writer.split('_').next());
+        by_stack.entry(stack).or_default().push(name.clone());
+    }
+    let idle = by_stack
+        .values()
+        .flat_map(|names| names.chunks(MAX_OPERATION_VOLUMES));
+    let mut groups = pinned_by(&with_neighbours(view, users_on(view, node)));
+    groups.extend(idle.map(|names| names.iter().cloned().collect()));
+    groups
+}
+
+/// Returns the node's data that a replica has written to, and that nothing mounts now, as after `down`.
+pub(crate) fn idle_data<'a>(view: &StoreView, node: &'a Node) -> Vec<(&'a String, &'a DataRecord)> {
+    let used = BTreeSet::from_iter(users_on(view, &node.id).into_iter().flat_map(|user| user.volumes));
+    let containing = BTreeSet::from_iter(used.iter().flat_map(|name| enclosing(name)));
+    let records = node.description.iter().flat_map(|description| &description.data);
+    let idle = records.filter(|(name, record)| {
+        let is_used = containing.contains(name.as_str()) || enclosing(name).any(|outer| used.contains(outer));
+        !is_used
+            && !record.missing
+            && has(view, node, name)
+            && record.writers.values().any(|number| *number > 0)
+    });
+    idle.collect()
 }
 
 fn pinned_by(users: &[DataUser<'_>]) -> Vec<BTreeSet<String>> {

@@ -33,7 +33,7 @@ pub(crate) struct Requirements {
     pub(crate) preferences: Vec<Preference>,
     /// Whether volumes or bind sources restrict the choice of node.
     pub(crate) has_data: bool,
-    /// Bind sources that exist on some node. Nodes that lack one are skipped.
+    /// Bind sources of the task or its followers that exist on some node. Nodes that lack one are skipped.
     pub(crate) host_paths: Vec<String>,
     /// Names of the encrypted networks that the tasks attach to.
     pub(crate) encrypted: Vec<String>,
@@ -65,10 +65,21 @@ impl Requirements {
         let container = &revision.task.container;
         let constraints = constraint::parse_all(&placement.constraints);
         let service = view.service(&revision.key.service);
-        let host_paths = match service.is_some_and(|service| host_paths::is_movable(service)) {
+        let mut host_paths = match service.is_some_and(|service| host_paths::is_movable(service)) {
             true => host_paths::required(view, container, &constraints),
             false => Vec::new(),
         };
+        let has_data = !host_paths.is_empty() || volumes::has_data(view, container);
+        for follower in service
+            .into_iter()
+            .flat_map(|service| host_paths::followers(view, service))
+        {
+            host_paths.extend(host_paths::required(
+                view,
+                &follower.spec.task.container,
+                &constraints,
+            ));
+        }
         Self {
             key: revision.key.clone(),
             is_standalone: service.is_some_and(|service| service.spec.own.is_some()),
@@ -87,7 +98,7 @@ impl Requirements {
             ports: host_ports(revision).collect(),
             max_replicas: placement.max_replicas_per_node,
             preferences: placement.preferences.clone(),
-            has_data: !host_paths.is_empty() || volumes::has_data(view, container),
+            has_data,
             host_paths,
             encrypted: encrypted.map(|network| network.spec.name.clone()).collect(),
             model_version: model_version(container),

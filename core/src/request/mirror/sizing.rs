@@ -31,7 +31,7 @@ pub(in crate::request) fn deploy(
 ) -> PlanResult<Response> {
     let (mut response, mut probes) = (crate::request::write(tx, request)?, probes.clone());
     let Response::Stack {
-        settings, warnings, ..
+        settings, findings, ..
     } = &mut response
     else {
         return Ok(response);
@@ -66,7 +66,10 @@ pub(in crate::request) fn deploy(
     for name in sizes.keys() {
         let obstacle =
             mirror::of(&tx.view, name).and_then(|it| status::failover_obstacle(&tx.view, name, it));
-        warnings.extend(obstacle.map(|it| format!("volume {name} cannot fail over: {it}")));
+        findings.extend(obstacle.map(|cause| {
+            crate::review::FindingCode::Placement
+                .about(name, format!("volume {name} cannot fail over: {cause}"))
+        }));
     }
     Ok(response)
 }

@@ -3,11 +3,12 @@
 use super::*;
 use crate::world;
 use shoal_core::{
-    data::volumes::{
-        replacement::{Action, Ending, Job, Replacement},
-        warnings::{DataReview, Survey},
-    },
+    data::volumes::replacement::{Action, Ending, Job, Replacement},
     request::Response,
+    review::{
+        Finding,
+        data::{DataReview, Survey},
+    },
 };
 
 /// Deploys the stack `s`. Each service is written as `NAME [KEY=VALUE]...`.
@@ -232,9 +233,10 @@ fn an_added_service_gets_no_empty_copy_of_a_volume_on_another_node() {
             why(&world, "s_dump")
         );
         let (view, stack) = (world.view(), world.view().stack_by_name("s").unwrap());
-        let warnings = DataReview::of_stack(view, view, &stack.id)
+        let findings = DataReview::of_stack(view, view, &stack.id)
             .unwrap()
-            .warnings(&Survey::default());
+            .findings(&Survey::default());
+        let warnings = Finding::messages(findings);
         let is_warned = warnings
             .iter()
             .any(|it| it.contains("until both are on one node"));

@@ -4,6 +4,7 @@ use shoal_core::{
     model::{IdGen, Service, WallTime},
     plan::allocator::TableProgress,
     request::{self, Request, RequestContext, Response, StackAction},
+    review::{Gate, Level},
     store::StoreView,
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -14,7 +15,10 @@ pub(crate) fn check(
     request: &Request,
     response: &Response,
 ) -> Result<(), String> {
-    let Response::Stack { changes, .. } = response else {
+    let Response::Stack {
+        changes, findings, ..
+    } = response
+    else {
         return Ok(());
     };
     let listed = changes.iter().filter(|it| it.action != StackAction::Keep);
@@ -36,6 +40,18 @@ pub(crate) fn check(
         wall: WallTime(0),
         version: after.version(),
     };
+    let gated = Request::Gated {
+        gate: Gate {
+            refuses: Some(Level::Loss),
+            ..Gate::default()
+        },
+        request: Box::new(request.clone()),
+    };
+    let has_loss = findings.iter().any(|finding| finding.code.level() == Level::Loss);
+    if has_loss && request::plan(before, &gated, &mut context).is_ok() {
+        return Err(format!("a gate admits a deploy with the findings {findings:?}"));
+    }
+    let request = if has_loss { request } else { &gated };
     let plan = request::plan(before, request, &mut context).map(|(_, plan)| lines(&plan));
     match plan == Ok(lines(response)) {
         true => Ok(()),
@@ -72,6 +88,7 @@ fn lines(response: &Response) -> Vec<(String, StackAction, Vec<String>)> {
         networks,
         changes,
         settings,
+        findings,
         ..
     } = response
     else {
@@ -82,5 +99,10 @@ fn lines(response: &Response) -> Vec<(String, StackAction, Vec<String>)> {
         .chain(networks.iter().map(|it| (&it.network, it.action, &it.details)))
         .chain(settings.iter().map(|it| (&it.subject, it.action, &it.details)));
     all.map(|(name, action, details)| (name.clone(), action, details.clone()))
+        .chain(
+            findings
+                .iter()
+                .map(|finding| (finding.message.clone(), StackAction::Keep, Vec::new())),
+        )
         .collect()
 }

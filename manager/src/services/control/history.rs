@@ -3,7 +3,9 @@
 //! A rollback resolves no tag, because a revision records the digest that its tasks ran.
 
 use super::{
-    ControlService, refusal_status,
+    ControlService,
+    deploy::StackWrite,
+    refusal_status,
     survey::SurveyOptions,
     write::{Attempt, unexpected_response},
 };
@@ -14,6 +16,7 @@ use shoal_core::{
     plan::dispatcher::Position,
     report::differences,
     request::{Request, Response, UpdateTarget},
+    review::Finding,
     store::{resolve, stack_history},
 };
 use std::sync::Arc;
@@ -37,9 +40,13 @@ impl ControlService {
         self.check_rollback_images(&request).await?;
         let before = self.handle.view();
         let (id, warnings) = match self.propose(request, &message.request_id).await? {
-            Response::Service { id, warnings } => (
+            Response::Service { id, findings } => (
                 id.to_string(),
-                [warnings, self.review_services(&before, &[id]).await].concat(),
+                [
+                    Finding::messages(findings),
+                    self.review_services(&before, &[id]).await,
+                ]
+                .concat(),
             ),
             // A retried request that had already taken effect.
             Response::Done => (String::new(), Vec::new()),
@@ -94,11 +101,16 @@ impl ControlService {
             prune: message.prune,
         });
         self.check_rollback_images(&request).await?;
-        let write = (!message.plan).then_some((message.request_id.as_str(), Attempt::Unknown));
-        let response = self
-            .change_stack(request, write, SurveyOptions::default())
-            .await?;
-        self.deploy_response(response, &message.reference, message.plan)
+        let write = StackWrite {
+            request,
+            reference: message.reference,
+            is_plan: message.plan,
+            request_id: message.request_id,
+            attempt: Attempt::Unknown,
+            gate: message.gate.unwrap_or_default().try_into()?,
+            survey: SurveyOptions::default(),
+        };
+        Box::pin(self.change_stack(write)).await
     }
 
     pub(super) fn stack_revisions(

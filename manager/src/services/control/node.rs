@@ -12,9 +12,9 @@ use crate::{
 };
 use shoal_api::{convert::Malformed, identity::JoinToken, v1};
 use shoal_core::{
-    data::volumes::warnings,
     model::{NodeId, NodeSpec, Role, Version},
     request::{Request, Response},
+    review::data::of_node_removal,
     store::resolve,
 };
 use shoal_machine::{MemberChange, ProposeError};
@@ -63,9 +63,7 @@ impl ControlService {
         }
         let view = self.handle.view();
         let node = resolve::node(&view, &reference);
-        let warnings = node
-            .map(|node| warnings::of_node_removal(&view, node))
-            .unwrap_or_default();
+        let warnings = node.map(|node| of_node_removal(&view, node)).unwrap_or_default();
         let request = Request::RemoveNode { reference, force };
         let id = match self.propose(request, &message.request_id).await? {
             Response::Node { id } => id.to_string(),

@@ -1,4 +1,4 @@
-//! Collects the facts about nodes and images that `shoal_core::data::volumes::warnings` needs.
+//! Collects the facts about nodes and images that `shoal_core::review::data` needs.
 //!
 //! A survey never fails a write. Nodes and registries that do not respond in time are left out.
 
@@ -6,8 +6,11 @@ use super::ControlService;
 use futures::{StreamExt as _, stream};
 use shoal_api::v1;
 use shoal_core::{
-    data::volumes::warnings::{DataReview, NodeSurvey, Survey, SurveyQueries, SurveyedPath},
     model::{HostPath, MAX_HOST_PATHS, NodeId, NodeState, Role, ServiceId, VolumeDriver},
+    review::{
+        Finding,
+        data::{DataReview, NodeSurvey, Survey, SurveyQueries, SurveyedPath},
+    },
     store::StoreView,
 };
 use std::{
@@ -47,11 +50,15 @@ impl ControlService {
             )
             .await
         });
-        let warnings: Vec<String> = reviews.buffered(CONCURRENCY).concat().await;
+        let warnings = Finding::messages(reviews.buffered(CONCURRENCY).concat().await);
         BTreeSet::from_iter(warnings).into_iter().collect()
     }
 
-    pub(super) async fn review(&self, review: Option<DataReview<'_>>, options: SurveyOptions) -> Vec<String> {
+    pub(super) async fn review(
+        &self,
+        review: Option<DataReview<'_>>,
+        options: SurveyOptions,
+    ) -> Vec<Finding> {
         let Some(review) = review else {
             return Vec::new();
         };
@@ -69,7 +76,7 @@ impl ControlService {
             .take_until(sleep(TOTAL_TIMEOUT));
         let (nodes, images) = tokio::join!(self.survey_nodes(&queries), images.collect());
         let project_paths = options.project_paths.into_iter().collect();
-        review.warnings(&Survey {
+        review.findings(&Survey {
             nodes,
             images,
             project_paths,
@@ -77,11 +84,12 @@ impl ControlService {
     }
 
     async fn survey_nodes(&self, queries: &SurveyQueries) -> BTreeMap<NodeId, NodeSurvey> {
-        if queries.paths.is_empty() && queries.volumes.is_empty() {
-            return BTreeMap::new();
-        }
+        let asks_all = !queries.paths.is_empty() || !queries.volumes.is_empty();
         let nodes: BTreeSet<_> = (self.handle.view().nodes())
-            .filter(|node| node.status.state == NodeState::Ready)
+            .filter(|node| {
+                node.status.state == NodeState::Ready
+                    && (asks_all || queries.containers.contains_key(&node.id))
+            })
             .map(|node| (node.spec.role != Role::Manager, node.id.clone()))
             .collect();
         stream::iter(nodes.into_iter().take(MAX_NODES_QUERIED))
@@ -108,6 +116,13 @@ impl ControlService {
         let request = v1::HostPathsInspectRequest {
             paths: queries.paths.iter().take(MAX_HOST_PATHS).cloned().collect(),
             docker_volumes: queries.volumes.iter().cloned().collect(),
+            containers: queries
+                .containers
+                .get(node)
+                .into_iter()
+                .flatten()
+                .cloned()
+                .collect(),
             ..Default::default()
         };
         let response = timeout(NODE_TIMEOUT, self.nodes.client(node).host_paths_inspect(request)).await;
@@ -126,6 +141,7 @@ impl ControlService {
         Some(NodeSurvey {
             paths: queries.paths.iter().cloned().zip(paths).collect(),
             docker_volumes: response.docker_volumes,
+            anonymous_files: response.anonymous_files,
             drivers: BTreeMap::new(),
         })
     }

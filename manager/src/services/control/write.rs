@@ -3,17 +3,17 @@
 //! A retry of a write that took effect gets the recorded outcome: the created object, or `Done`. The rest of
 //! such a response comes from the current state.
 
-use super::{ControlService, images, refusal_status, survey::SurveyOptions, write_error_status};
+use super::{ControlService, images, refusal_status, write_error_status};
 use crate::access::{CallScope, Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
-    data::volumes::warnings::{self, DataReview},
     model::{ClusterSpec, IdGen, RequestId, Service, ServiceSpec, StackSpec, Version},
     plan::{allocator::TableProgress, dispatcher::Position},
     request::{
         self, Request, RequestContext, Response,
         rejection::{Rejection, RejectionCode},
     },
+    review::{self, Finding},
     store::{Change, StoreView, format, resolve},
 };
 use tonic::Status;
@@ -98,7 +98,7 @@ impl ControlService {
     ///
     /// This applies only to a first attempt. Otherwise the entry is needed to record the request id; without
     /// it, an earlier attempt could take effect after this response and undo the changes of others.
-    async fn propose_if_changed(
+    pub(super) async fn propose_if_changed(
         &self,
         request: Request,
         id: &str,
@@ -134,10 +134,14 @@ impl ControlService {
             .propose(scope.write(Request::CreateService { spec }), &message.request_id)
             .await?
         {
-            Response::Service { id, warnings } => Ok(v1::CreateServiceResponse {
+            Response::Service { id, findings } => Ok(v1::CreateServiceResponse {
                 id: id.to_string(),
                 position: self.position(),
-                warnings: [warnings, self.review_services(&before, &[id]).await].concat(),
+                warnings: [
+                    Finding::messages(findings),
+                    self.review_services(&before, &[id]).await,
+                ]
+                .concat(),
             }),
             other => Err(unexpected_response(&other)),
         }
@@ -187,10 +191,10 @@ impl ControlService {
             .propose(scope.write(Request::RunService { source, options }), &request_id)
             .await?
         {
-            Response::Service { id, warnings } => Ok(v1::CreateServiceResponse {
+            Response::Service { id, findings } => Ok(v1::CreateServiceResponse {
                 id: id.to_string(),
                 position: self.position(),
-                warnings,
+                warnings: Finding::messages(findings),
             }),
             other => Err(unexpected_response(&other)),
         }
@@ -243,14 +247,25 @@ impl ControlService {
         });
         let before = self.handle.view();
         let proposed = self.propose_if_changed(request, &message.request_id, attempt);
+        let mut revision = 0;
         let warnings = match proposed.await? {
-            Response::Service { id, warnings } => {
-                [warnings, self.review_services(&before, &[id]).await].concat()
+            Response::Service { id, findings } => {
+                revision = self
+                    .handle
+                    .view()
+                    .service(&id)
+                    .map_or(0, |service| service.revision);
+                [
+                    Finding::messages(findings),
+                    self.review_services(&before, &[id]).await,
+                ]
+                .concat()
             }
             Response::Done => Vec::new(),
             other => return Err(unexpected_response(&other)),
         };
         Ok(v1::UpdateServiceResponse {
+            revision,
             position: self.position(),
             warnings,
         })
@@ -308,119 +323,6 @@ impl ControlService {
             position: self.position(),
             ids: ids.iter().map(ToString::to_string).collect(),
         })
-    }
-
-    pub(super) async fn deploy(
-        &self,
-        scope: &CallScope,
-        message: v1::DeployStackRequest,
-        attempt: Attempt,
-    ) -> Result<v1::DeployStackResponse, Status> {
-        let mut spec: StackSpec = parse_spec(message.spec)?;
-        images::check_limits(request::limits::stack(&spec))?;
-        scope.check_images(
-            &self.handle.view(),
-            spec.services.values().flat_map(|it| it.task.container.images()),
-        )?;
-        if message.no_resolve_image || message.resolve_changed_images {
-            images::keep_digests(&mut spec, &self.handle.view());
-        }
-        if !message.no_resolve_image {
-            let all = !message.resolve_changed_images;
-            self.images.pin_stack(&mut spec, all).await?;
-        }
-        let name = spec.name.clone();
-        let request = scope.write(Request::DeployStack {
-            spec,
-            prune: message.prune,
-        });
-        let runner = crate::leader::mirrors::MirrorRunner {
-            handle: self.handle.clone(),
-            nodes: self.nodes.clone(),
-        };
-        let request = runner.declare(request, message.mirrors).await;
-        let options = SurveyOptions {
-            project_paths: message.project_paths,
-            may_query_registries: !message.no_resolve_image,
-        };
-        let write = (!message.plan).then_some((message.request_id.as_str(), attempt));
-        let response = self.change_stack(request, write, options).await?;
-        self.deploy_response(response, &name, message.plan)
-    }
-
-    /// Carries out a deploy or rollback, and adds the warnings about the stack's data. `write` has the request id, and
-    /// is `None` for a dry run.
-    pub(super) async fn change_stack(
-        &self,
-        request: Request,
-        write: Option<(&str, Attempt)>,
-        options: SurveyOptions,
-    ) -> Result<Response, Status> {
-        let before = self.handle.view();
-        let (mut response, after) = if let Some((id, attempt)) = write {
-            (
-                self.propose_if_changed(request, id, attempt).await?,
-                self.handle.view(),
-            )
-        } else {
-            let (changes, response) = self.plan(&before, &request).map_err(refusal_status)?;
-            let mut after = before.clone();
-            for change in changes {
-                match change {
-                    Change::Put(object) => after.put(object),
-                    Change::Delete(key) => drop(after.delete(&key)),
-                }
-            }
-            (response, after)
-        };
-        if let Response::Stack { id, warnings, .. } = &mut response {
-            warnings.extend(
-                self.review(DataReview::of_stack(&before, &after, id), options)
-                    .await,
-            );
-        }
-        Ok(response)
-    }
-
-    /// Builds the response to a stack deploy or rollback.
-    pub(super) fn deploy_response(
-        &self,
-        response: Response,
-        name: &str,
-        plan: bool,
-    ) -> Result<v1::DeployStackResponse, Status> {
-        match response {
-            Response::Stack {
-                id,
-                networks,
-                changes,
-                settings,
-                warnings,
-            } => Ok(v1::DeployStackResponse {
-                // In a dry run, a new stack has no id yet.
-                id: if plan { String::new() } else { id.to_string() },
-                position: self.position(),
-                changes: changes.into_iter().map(Into::into).collect(),
-                warnings,
-                networks: networks.into_iter().map(Into::into).collect(),
-                settings: settings.into_iter().map(Into::into).collect(),
-            }),
-            // A retried request that had already taken effect.
-            Response::Done
-            | Response::Service { .. }
-            | Response::Network { .. }
-            | Response::Payload { .. } => Ok(v1::DeployStackResponse {
-                id: self
-                    .handle
-                    .view()
-                    .stack_by_name(name)
-                    .map(|stack| stack.id.to_string())
-                    .unwrap_or_default(),
-                position: self.position(),
-                ..v1::DeployStackResponse::default()
-            }),
-            other => Err(unexpected_response(&other)),
-        }
     }
 
     /// Plans a request without proposing it. Any generated ids are discarded.
@@ -501,7 +403,7 @@ impl ControlService {
         let warning = spec
             .backup
             .as_ref()
-            .and_then(|policy| warnings::of_store(&self.handle.view(), policy));
+            .and_then(|policy| review::data::of_store(&self.handle.view(), policy));
         let request = Request::UpdateCluster {
             version: Version(message.version),
             spec,

@@ -45,3 +45,31 @@ async fn noop_write_is_logged_only_on_retry() {
     }
     manager.stop().await;
 }
+
+#[tokio::test]
+async fn the_retry_of_a_deploy_names_the_revisions_to_wait_for() {
+    let state = tempfile::tempdir().unwrap();
+    let manager = TestManager::bootstrap(state.path()).await;
+    let mut control = ControlClient::new(admin(&manager, state.path()).await);
+    let mut ids = IdGen::from_number(1);
+    for (image, revision) in [("a", 1), ("b", 2)] {
+        let request = v1::DeployStackRequest {
+            spec: Some(v1::StackSpec {
+                name: "shop".to_owned(),
+                services: [("web".to_owned(), spec("shop_web", image, 2))].into(),
+                ..v1::StackSpec::default()
+            }),
+            request_id: RequestId::mint(&mut ids).to_string(),
+            ..v1::DeployStackRequest::default()
+        };
+        let first = control.deploy_stack(request.clone()).await.unwrap().into_inner();
+        let retry = control.deploy_stack(request).await.unwrap().into_inner();
+        assert_eq!(
+            [first.changes[0].revision, retry.changes[0].revision],
+            [revision; 2]
+        );
+        assert_eq!(first.changes[0].service_id, retry.changes[0].service_id);
+        assert_eq!(retry.review.unwrap().findings[0].code, "review-lost");
+    }
+    manager.stop().await;
+}

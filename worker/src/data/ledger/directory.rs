@@ -6,8 +6,8 @@
 use super::entries::key;
 use crate::data::host_paths::PathProbe;
 use rustix::fs::XattrFlags;
-use shoal_core::data::volumes::warnings::is_system_folder;
 use shoal_core::model::DataId;
+use shoal_core::review::data::is_system_folder;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};

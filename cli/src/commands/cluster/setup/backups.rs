@@ -4,7 +4,6 @@ use crate::{
     commands::{
         Client,
         backup::{
-            DEFAULT_STORE, default_policy,
             location::read_password_file,
             store::{generate_password, stores},
         },
@@ -17,6 +16,7 @@ use crate::{
 };
 use anyhow::{Context, Result, ensure};
 use shoal_api::v1;
+use shoal_core::data::volumes::policy::{DEFAULT_STORE, default_policy};
 use shoal_core::model::{BackupStore, Meta, StoreLocation};
 
 /// Lets a server's staged release try the bucket's keys.

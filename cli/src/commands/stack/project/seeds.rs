@@ -189,6 +189,7 @@ mod tests {
                 is_blank: local == EMPTY_DIGEST || local == "keep",
             };
             let volume = VolumeState {
+                paths: Vec::new(),
                 seed: seed.to_owned(),
                 seeded_digest: seeded.to_owned(),
                 current_digest: current.to_owned(),

@@ -179,8 +179,16 @@ impl<'a> Shipper<'a> {
                 NodeState::Ready => seeds::inspect(self.connection, node, &name, tag).await,
                 NodeState::Down | NodeState::Unknown => Err(anyhow::anyhow!("the node is not ready")),
             };
-            match state.map(|state| seeds::judge(&upload.fingerprint, &state)) {
+            match state
+                .as_ref()
+                .map(|state| seeds::judge(&upload.fingerprint, state))
+            {
                 Ok(Verdict::Replaceable) => {
+                    omissions.0.extend(
+                        state
+                            .ok()
+                            .and_then(|state| deletions(&upload.tree, &state.paths, &path, &name)),
+                    );
                     upload.replaces_on.get_or_insert_default().insert(node.id.clone());
                 }
                 Ok(Verdict::Seeded) if mount.is_none() || running.is_some() => {
@@ -301,6 +309,23 @@ impl<'a> Shipper<'a> {
         });
         join_all(copies).await;
     }
+}
+
+/// Describes the files of a volume that the local `folder` lacks, as a fresh clone lacks the uploads of another checkout.
+fn deletions(local: &Tree, stored: &[String], folder: &str, volume: &str) -> Option<String> {
+    // A name that is not UTF-8 arrives altered, and cannot be compared.
+    let mut absent = stored
+        .iter()
+        .filter(|path| !local.contains(path) && !path.contains(char::REPLACEMENT_CHARACTER));
+    let first = absent.next()?;
+    let others = match absent.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    Some(format!(
+        "this deletes {first:?}{others} from volume {volume}, to match {folder}; `shoal stack rollback` undoes that until a \
+         task writes there. Move {folder} away to keep the volume as it is, or bind it with :ro if it holds only code"
+    ))
 }
 
 /// Explains how to replace the files of a volume with the local ones, or to keep them without a warning.

@@ -19,6 +19,7 @@ use std::{
     io::{self, Write},
     mem::ManuallyDrop,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 use tar::{Builder, EntryType, Header};
 
@@ -123,6 +124,21 @@ impl Tree {
         let file = self.entries.insert(content.clone(), None);
         self.entries.insert(content.join(name), file.flatten());
         self
+    }
+
+    /// Returns when an entry was last created or modified. A time in the future is no evidence of an edit.
+    pub(super) fn last_edit(&self) -> Option<SystemTime> {
+        let times = self
+            .entries
+            .values()
+            .flatten()
+            .flat_map(|(_, metadata)| [metadata.created(), metadata.modified()]);
+        times.flatten().filter(|time| time.elapsed().is_ok()).max()
+    }
+
+    /// Returns whether the tree has an entry at this relative path.
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.entries.contains_key(&Path::new(PROJECT_CONTENT).join(path))
     }
 
     pub(super) fn fingerprint(&self) -> Result<Fingerprint> {

@@ -14,6 +14,7 @@ import { canPromote, isJob, isPaused, isUpdating } from "./health.js";
  * @property {Field[]} [fields]
  * @property {(...values: string[]) => string[]} command Takes one value for each field, as does `run`.
  * @property {(...values: string[]) => Promise<object & {warnings?: string[]}>} run
+ * @property {() => Promise<{warnings?: string[]}>} [plan] A dry run, whose warnings the dialog shows.
  */
 
 /**
@@ -76,6 +77,7 @@ export function rollBackStack({ id, spec: { name } }, to) {
     subject: name,
     description: `Deploys revision ${to} again. Services that were added since then stay.`,
     command: () => ["stack", "rollback", "--to", to, name],
+    plan: () => call("Control/RollbackStack", { reference: id, to, plan: true }),
     run: () => call("Control/RollbackStack", { reference: id, to }),
   };
 }

@@ -6,7 +6,7 @@ import { DISCONNECTED } from "../api/calls.js";
 import { session } from "../api/session.js";
 import { redraw } from "../redraw.js";
 import { commandBox, select } from "./controls.js";
-import { errorNotice } from "./elements.js";
+import { errorNotice, notice } from "./elements.js";
 import { html, valueOf } from "./html.js";
 import { toast } from "./toasts.js";
 
@@ -46,13 +46,18 @@ function ActionDialog({ action }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   const fields = action.fields ?? [];
   const [values, setValues] = useState(fields.map((field) => field.value ?? field.options?.[0] ?? ""));
-  const [isBusy, setBusy] = useState(false);
+  const [isBusy, setBusy] = useState(action.plan !== undefined);
+  const [planned, setPlanned] = useState(/** @type {string[]} */ ([]));
   const [error, setError] = useState(/** @type {api.ErrorDetails | undefined} */ (undefined));
   const title = `${action.label}: ${action.subject}`;
   const close = () => dialog.current?.close();
   useLayoutEffect(() => {
     dialog.current?.showModal();
     dialog.current?.querySelector("input")?.select();
+    action
+      .plan?.()
+      .then(({ warnings = [] }) => setPlanned(warnings), setError)
+      .finally(() => setBusy(false));
   }, []);
 
   /** @param {api.ErrorDetails} failure */
@@ -84,6 +89,7 @@ function ActionDialog({ action }) {
         <p class="muted">${action.description}</p>
         ${fields.map((field, index) => input(field, values[index], (value) => setValues((old) => old.with(index, value))))}
         <div class="field">Command line${commandBox(action.command(...values))}</div>
+        ${planned.map((warning) => notice("warn", warning))}
         ${errorNotice(error)}
         <div class="row actions">
           <button type="button" autofocus onClick=${close}>${isBusy ? "Close" : "Cancel"}</button>

@@ -1,8 +1,9 @@
 //! Warns of requests that are valid, but leave data split, empty or without a backup.
 //!
 //! Some facts are not in the store. [`DataReview::queries`] lists them, the leader collects them from the nodes as a
-//! [`Survey`], and [`DataReview::warnings`] decides.
+//! [`Survey`], and [`DataReview::findings`] decides.
 
+mod anonymous;
 mod mounts;
 mod policies;
 mod split;
@@ -11,9 +12,12 @@ pub(crate) use mounts::is_system;
 pub use mounts::is_system_folder;
 pub use policies::{UNKNOWN_VOLUME, of_driver, of_store, of_volume_policy};
 
-use super::{has, is_path, names, successor, usage};
+use super::{Finding, FindingCode};
 use crate::{
-    data::host_paths,
+    data::{
+        host_paths,
+        volumes::{backups, has, is_path, names, noun, successor, usage},
+    },
     model::{HostPath, Node, NodeId, Service, ServiceId, Slot, Stack, StackId, VolumeDriver},
     store::StoreView,
 };
@@ -31,6 +35,8 @@ pub struct SurveyQueries {
     pub volumes: BTreeSet<String>,
     /// The references and digests of images whose `VOLUME` paths matter.
     pub images: BTreeMap<String, Option<String>>,
+    /// The containers that the request removes, with their anonymous volumes.
+    pub containers: BTreeMap<NodeId, BTreeSet<String>>,
 }
 
 /// The results of [`SurveyQueries`]. Nodes and images that could not be examined are absent.
@@ -50,6 +56,8 @@ pub struct NodeSurvey {
     pub drivers: BTreeMap<String, VolumeDriver>,
     /// The directories of Docker's volumes that contain files.
     pub docker_volumes: BTreeMap<String, String>,
+    /// For each container that has written to an anonymous volume, the path of a file in that volume.
+    pub anonymous_files: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,8 +119,7 @@ impl<'a> DataReview<'a> {
         let survey = Survey::default();
         let has_policy = self
             .stack
-            .is_some_and(|it| super::backups::stack_policies(&it.spec).next().is_some());
-        let has_default = self.stack.is_some_and(|it| it.spec.backups.default.is_some());
+            .is_some_and(|it| backups::stack_policies(&it.spec).next().is_some());
         let needs_paths = (has_policy || self.after.node_count() > 1)
             && !DataMount::all(&self.services, &survey).is_empty();
         let mounts = DataMount::all(&self.peers, &survey);
@@ -124,20 +131,25 @@ impl<'a> DataReview<'a> {
             .services
             .iter()
             .map(|it| &it.spec.task.container)
-            .filter(|_| has_default);
+            .filter(|container| {
+                self.stack
+                    .is_some_and(|stack| policies::expects_backups(&stack.spec, container))
+            });
         SurveyQueries {
             paths: paths.map(str::to_owned).collect(),
             volumes: self.new_volumes(),
+            containers: anonymous::containers(self),
             images: containers
                 .map(|it| (it.image.clone(), it.image_digest.clone()))
                 .collect(),
         }
     }
 
-    pub fn warnings(&self, survey: &Survey) -> Vec<String> {
+    pub fn findings(&self, survey: &Survey) -> Vec<Finding> {
         [
+            anonymous::findings(self, survey),
             policies::of_review(self, survey),
-            split::warnings(self, survey),
+            split::findings(self, survey),
             self.docker_volumes(survey),
         ]
         .concat()
@@ -167,7 +179,7 @@ impl<'a> DataReview<'a> {
         volumes
     }
 
-    fn docker_volumes(&self, survey: &Survey) -> Vec<String> {
+    fn docker_volumes(&self, survey: &Survey) -> Vec<Finding> {
         let mut volumes = self.new_volumes();
         // A volume with options gets its files from the same source as Docker's.
         for mount in DataMount::all(&self.services, survey) {
@@ -194,12 +206,13 @@ impl<'a> DataReview<'a> {
                 } else {
                     format!("'{}'", dir.replace('\'', r"'\''"))
                 };
-                warnings.push(format!(
+                let message = format!(
                     "volume {name} starts empty, although Docker has a volume of that name on node {}; to take over its \
                      files, stop Docker's containers and run there: tar -C {dir} -c . | shoal volume import {name} \
                      (once a task has used the volume, scale its service to 0 first and add --replace)",
                     node.name()
-                ));
+                );
+                warnings.push(FindingCode::StartsEmpty.about(name, message));
             }
         }
         warnings
@@ -225,6 +238,13 @@ pub fn of_node_removal(view: &StoreView, node: &Node) -> Vec<String> {
             lost.entry(name).or_default().insert(&user.service.spec.name);
         }
     }
+    for (name, record) in usage::idle_data(view, node) {
+        if !has_backup(name) && successor(view, node, name).is_none() {
+            lost.entry(name.clone())
+                .or_default()
+                .extend(record.writers.keys().map(String::as_str));
+        }
+    }
     let describe = |(name, services): (String, BTreeSet<&str>)| {
         format!(
             "{} stays on the disk of {} and has no backup, so the tasks of {} that used it start with an empty one",
@@ -237,5 +257,5 @@ pub fn of_node_removal(view: &StoreView, node: &Node) -> Vec<String> {
 }
 
 fn subject(name: &str) -> String {
-    format!("{} {name}", super::noun(name))
+    format!("{} {name}", noun(name))
 }

@@ -2,13 +2,12 @@
 //!
 //! Docker's socket lists only the containers of its own node, so such a proxy misses the targets on other nodes.
 
-#[cfg(test)]
-mod tests;
-
-use shoal_core::{
+use super::{Finding, FindingCode, Transition};
+use crate::{
     data::host_paths,
-    model::{ContainerSpec, Labels, ServiceSpec, StackSpec},
+    model::{ContainerSpec, Labels, ServiceSpec},
 };
+use std::collections::BTreeSet;
 
 /// Maximum number of targets that a warning names.
 const MAX_NAMES: usize = 5;
@@ -47,30 +46,62 @@ enum ProxyKind {
     Nginx,
 }
 
-/// Returns a warning for each proxy that may run on another node than its targets.
-pub(crate) fn warnings(stack: &StackSpec) -> Vec<String> {
+/// Examines the deployed stack together with the stacks and services that share a network with it.
+pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
+    let view = change.after;
+    let Some(stack) = change.stack.filter(|_| view.node_count() > 1) else {
+        return Vec::new();
+    };
+    let attachments = view
+        .services_of_stack(&stack.id)
+        .flat_map(|service| &service.endpoint.networks);
+    let mut networks = BTreeSet::from_iter(attachments.map(|used| &used.network));
+    networks.retain(|id| view.network(id).is_some_and(|network| !network.spec.ingress));
+    let is_neighbour = |service: &crate::model::Service| {
+        service
+            .endpoint
+            .networks
+            .iter()
+            .any(|used| networks.contains(&used.network))
+    };
+    let neighbours = view.services().filter(|service| is_neighbour(service));
+    let stacks = BTreeSet::from_iter(neighbours.flat_map(|service| &service.stack).chain([&stack.id]));
+    let related = view.services().filter(|service| {
+        service.spec.own.is_none()
+            && service
+                .stack
+                .as_ref()
+                .map_or_else(|| is_neighbour(service), |id| stacks.contains(id))
+    });
+    let services = Vec::from_iter(related.map(|service| (&service.spec.name, &service.spec)));
+    let own = BTreeSet::from_iter(stack.spec.services.values().map(|spec| &spec.name));
+    among(&services, &own)
+}
+
+/// Returns a finding for each proxy that may run on another node than its targets, if either is among the `own` services.
+pub fn among(services: &[Service<'_>], own: &BTreeSet<&String>) -> Vec<Finding> {
     let kinds = [ProxyKind::Traefik, ProxyKind::Caddy, ProxyKind::Nginx];
     kinds
         .into_iter()
-        .filter_map(|kind| warning(stack, kind))
+        .filter_map(|kind| finding(services, own, kind))
         .collect()
 }
 
-fn warning(stack: &StackSpec, kind: ProxyKind) -> Option<String> {
-    let containers = || stack.services.values().map(|service| &service.task.container);
+fn finding(services: &[Service<'_>], own: &BTreeSet<&String>, kind: ProxyKind) -> Option<Finding> {
+    let containers = || services.iter().map(|(_, service)| &service.task.container);
     let [swarm, docker] = [uses_swarm_provider, uses_docker_provider].map(|uses| containers().any(uses));
     if kind == ProxyKind::Traefik && swarm && !docker {
         return None;
     }
-    let targets: Vec<_> = stack
-        .services
+    let targets: Vec<_> = services
         .iter()
+        .copied()
         .filter(|(_, service)| kind.is_local_target(service))
         .collect();
-    let (proxy, hidden) = socket_users(stack, kind).into_iter().find_map(|proxy| {
-        let hidden = targets
-            .iter()
-            .filter(|target| !is_always_visible(proxy, **target));
+    let (proxy, hidden) = socket_users(services, kind).into_iter().find_map(|proxy| {
+        let hidden = targets.iter().filter(|target| {
+            (own.contains(proxy.0) || own.contains(target.0)) && !is_always_visible(proxy, **target)
+        });
         let hidden: Vec<_> = hidden.map(|(name, _)| name.as_str()).collect();
         (!hidden.is_empty()).then_some((proxy.0, hidden))
     })?;
@@ -91,18 +122,19 @@ fn warning(stack: &StackSpec, kind: ProxyKind) -> Option<String> {
         ProxyKind::Caddy => ("Caddy labels", "replace the proxy with routes (x-shoal.routes)"),
         ProxyKind::Nginx => ("VIRTUAL_HOST", "replace the proxy with routes (x-shoal.routes)"),
     };
-    Some(format!(
+    let message = format!(
         "{proxy} mounts Docker's socket, which lists only the containers of its own node, so the proxy misses the \
          {marks} of {names} on other nodes; {remedy}, or give these services and {proxy} the same constraint \
          node.hostname==NODE"
-    ))
+    );
+    Some(FindingCode::Placement.about(proxy, message))
 }
 
 /// Returns the services through whose socket a proxy of this kind may read. An image of any name can be the
 /// proxy, or forward the socket to it, so unknown programs count unless a proxy is recognised.
-fn socket_users(stack: &StackSpec, kind: ProxyKind) -> Vec<Service<'_>> {
+fn socket_users<'a>(services: &[Service<'a>], kind: ProxyKind) -> Vec<Service<'a>> {
     let is_socket = |path: &str| path.ends_with("/docker.sock") || path.ends_with("/docker-read.sock");
-    let users = stack.services.iter().filter(|(_, service)| {
+    let users = services.iter().copied().filter(|(_, service)| {
         let container = &service.task.container;
         host_paths::binds(container).any(|(path, _)| is_socket(path))
             && !OTHER_TOOLS.iter().any(|tool| container.image.contains(tool))

@@ -1,44 +1,37 @@
 //! Warns of schedules, autoscaling targets and affinity rules that are valid, but probably not intended.
 
-use super::{Response, StackAction};
+use super::{Finding, FindingCode, Transition};
 use crate::{
     model::{Node, RestartCondition, Service, constraint},
     plan::{
+        dependencies,
         orchestrator::{sharing, tasks::is_live},
         scheduler::{affinity::AffinityRules, filter::cores, label_value},
     },
-    store::{Change, Object, StoreView},
+    store::StoreView,
 };
 use std::sync::Arc;
 
-/// Adds the warnings about the changed services to a request's response.
-pub(super) fn add(response: &mut Response, before: &StoreView, after: &StoreView, changes: &[Change]) {
-    let (Response::Service { warnings, .. } | Response::Stack { warnings, .. }) = response else {
-        return;
-    };
-    for change in changes {
-        if let Change::Put(Object::Service(service)) = change
-            && service.removal.is_none()
-        {
-            let found = [
-                endless_retries(service),
-                scheduled_dependency(after, service),
-                unreachable_target(after, service),
-                left_asleep(before, service),
-                unused_label(after, service),
-                broken_rule(after, service),
-                no_room_for_canaries(after, service),
-                unmatched_by_canaries(after, service),
-                global_sidecar(after, service),
-            ];
-            warnings.extend(
-                found
-                    .into_iter()
-                    .flatten()
-                    .map(|text| format!("{}: {text}", service.spec.name)),
-            );
+pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
+    use FindingCode::{IneffectiveSetting, Placement, Remark};
+    let (view, mut findings) = (change.after, Vec::new());
+    for service in change.written() {
+        let name = &service.spec.name;
+        for (code, text) in [
+            (IneffectiveSetting, endless_retries(service)),
+            (Remark, scheduled_dependency(view, service)),
+            (IneffectiveSetting, unreachable_target(view, service)),
+            (IneffectiveSetting, left_asleep(change.before, service)),
+            (IneffectiveSetting, unused_label(view, service)),
+            (Placement, broken_rule(view, service)),
+            (Placement, no_room_for_canaries(view, service)),
+            (Remark, unmatched_by_canaries(view, service)),
+            (Placement, global_sidecar(view, service)),
+        ] {
+            findings.extend(text.map(|text| code.about(name, format!("{name}: {text}"))));
         }
     }
+    findings
 }
 
 fn endless_retries(service: &Service) -> Option<String> {
@@ -62,7 +55,9 @@ fn scheduled_dependency(view: &StoreView, service: &Service) -> Option<String> {
         .iter()
         .filter_map(|dependency| view.service_by_name(&dependency.service));
     let job = &others
-        .find(|other| other.is_scheduled() && service.awaits_dependencies)?
+        .find(|other| {
+            other.is_scheduled() && !dependencies::has_completed_run(other) && service.awaits_dependencies
+        })?
         .spec
         .name;
     Some(format!(
@@ -133,7 +128,7 @@ fn no_room_for_canaries(view: &StoreView, service: &Service) -> Option<String> {
     (u64::from(spec.mode.replicas()?) + u64::from(canaries) > places).then(|| {
         format!(
             "its placement allows {places} tasks, which leaves no node for its canaries, so updates will wait; lower the \
-             replicas, or turn canaries off with `--canary-replicas 0`"
+             replicas, or turn canaries off"
         )
     })
 }
@@ -166,28 +161,4 @@ fn global_sidecar(view: &StoreView, service: &Service) -> Option<String> {
     (service.spec.mode.is_global() && !other.mode.is_global()).then(|| {
         format!("it is global, so it waits on each node that has no task of {}; give both the same number of replicas", other.name)
     })
-}
-
-/// Says in a deploy's list of changes that an unchanged service gets new tasks, because those that it has joined are replaced.
-pub(super) fn note_sidecars(response: &mut Response, before: &StoreView, after: &StoreView) {
-    let Response::Stack { changes, .. } = response else {
-        return;
-    };
-    let is_replaced = |it: &&Arc<Service>| {
-        before
-            .service(&it.id)
-            .is_some_and(|old| old.revision != it.revision)
-    };
-    for change in changes.iter_mut().filter(|it| it.action == StackAction::Keep) {
-        let chain = after
-            .service_by_name(&change.service)
-            .filter(|it| !it.spec.mode.is_job())
-            .map(|it| sharing::chain(after, it));
-        if let Some(other) = chain.into_iter().flatten().find(is_replaced) {
-            let name = &other.spec.name;
-            change.details.push(format!(
-                "its tasks are replaced with those of {name}, whose namespaces they share"
-            ));
-        }
-    }
 }

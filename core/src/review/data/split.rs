@@ -7,14 +7,15 @@ use super::{DataReview, Survey, mounts::DataMount, subject};
 use crate::{
     data::{
         host_paths,
-        volumes::{creation, has, identity, is_path, names, project_volumes},
+        volumes::{creation, identity, is_allowed, is_path, locations_of_slot, names, project_volumes},
     },
     model::{Availability, HostPath, MountSource, Node, Service, Slot, constraint},
+    review::{Finding, FindingCode},
     store::StoreView,
 };
 use std::{collections::BTreeSet, path::Path};
 
-pub(super) fn warnings(review: &DataReview<'_>, survey: &Survey) -> Vec<String> {
+pub(super) fn findings(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding> {
     if review.after.node_count() < 2 {
         return Vec::new();
     }
@@ -42,38 +43,39 @@ pub(super) fn warnings(review: &DataReview<'_>, survey: &Survey) -> Vec<String> 
             && layout.may_split(&users)
         {
             reported.push(location);
-            warnings.push(describe(location, &users));
+            warnings.push(FindingCode::DataSplit.about(location, describe(location, &users)));
         }
     }
-    warnings.extend(
-        review
-            .services
-            .iter()
-            .filter_map(|it| scattered(review.after, it)),
-    );
+    warnings.extend(review.services.iter().filter_map(|service| {
+        Some(FindingCode::Placement.about(&service.spec.name, unreachable_data(review.after, service)?))
+    }));
     warnings
 }
 
-/// Describes a service that mounts the data of other services, which is on different nodes.
-fn scattered(view: &StoreView, service: &Service) -> Option<String> {
-    let slot = Slot::Replica(1);
-    let own = service.volume_nodes.get(&1).and_then(|it| view.node(&it.node));
-    let names = names(view, (&service.id, &slot), None, &service.spec.task);
-    let mut places = names.iter().filter_map(|name| {
-        let own = own.filter(|node| has(view, node, name)).map(AsRef::as_ref);
-        Some((
-            name,
-            own.or_else(|| creation::shared_node(view, (service, &slot), name))?,
+/// Describes why the scheduler will find no node that has all the data of the service's first replica.
+fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
+    let (slot, spec, name) = (Slot::Replica(1), &service.spec.task, &service.spec.name);
+    let names = names(view, (&service.id, &slot), None, spec);
+    if names.is_empty() || service.spec.mode.is_global() || max_tasks(service) == 0 {
+        return None;
+    }
+    let obstacles = locations_of_slot(view, service, &slot, spec).into_iter().map(|location| {
+        let node = view.node(&location.node).filter(|_| location.exists)?;
+        let (first, here) = (location.volume, node.name());
+        if !is_allowed(node, spec) {
+            return Some(format!(
+                "{name} mounts {first} on node {here}, which its constraints exclude, so its task waits; use \
+                 `shoal volume move {first}`"
+            ));
+        }
+        let elsewhere = |data| creation::meant_copy(view, service, &slot, spec, node, data);
+        let (second, there) = names.iter().find_map(|data| Some((data, elsewhere(data)?.name())))?;
+        Some(format!(
+            "{name} mounts {first} on node {here} and {second} on node {there}, so its tasks wait until both are on one node; use \
+             `shoal volume --node {there} move {second} --to {here}`"
         ))
     });
-    let (first, here) = places.next().filter(|_| !service.spec.mode.is_global())?;
-    let (second, there) = places.find(|(_, node)| node.id != here.id)?;
-    let (here, there) = (here.name(), there.name());
-    Some(format!(
-        "{} mounts {first} on node {here} and {second} on node {there}, so its tasks wait until both are on one node; use \
-         `shoal volume --node {there} move {second} --to {here}`",
-        service.spec.name
-    ))
+    obstacles.collect::<Option<Vec<_>>>()?.into_iter().next()
 }
 
 /// The mounts of local data in a stack.

@@ -6,10 +6,12 @@ use super::{
     subject,
 };
 use crate::{
-    data::volumes::{backups::stack_policies, has, is_path},
+    data::volumes::{backups::stack_policies, has, is_path, policy::default_policy, raw_names},
     model::{
-        BackupHooks, BackupPolicy, HostPath, MountSource, Service, Slot, StackSpec, VolumeDriver, templates,
+        BackupHooks, BackupPolicy, ContainerSpec, HostPath, MountSource, Service, Slot, StackSpec,
+        VolumeDriver, templates,
     },
+    review::{Finding, FindingCode},
     store::{StoreView, format},
 };
 use std::{collections::BTreeSet, path::Path};
@@ -49,7 +51,13 @@ pub fn of_volume_policy(view: &StoreView, name: &str, policy: &BackupPolicy) -> 
     of_store(view, policy).into_iter().chain(absent).collect()
 }
 
-pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<String> {
+/// Returns whether the stack's file asks for backups of a container's data.
+pub(super) fn expects_backups(stack: &StackSpec, container: &ContainerSpec) -> bool {
+    stack.backups.default.is_some()
+        || raw_names(container).any(|name| stack.backups.volumes.contains_key(name))
+}
+
+pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding> {
     let Some(stack) = review.stack.map(|stack| &stack.spec) else {
         return Vec::new();
     };
@@ -59,21 +67,34 @@ pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<String>
     for mount in DataMount::all(&review.services, survey) {
         let default = backups.default.as_ref().filter(|_| !mount.mount.read_only);
         if let Some(policy) = backups.volumes.get(mount.name).or(default) {
-            warnings.extend(of_mount(view, &mount, survey, policy));
+            // No file has asked for the default policy, so no edit could remove a warning about it.
+            let code = if *policy == default_policy() {
+                FindingCode::Remark
+            } else {
+                FindingCode::NotBackedUp
+            };
+            warnings.extend(of_mount(view, &mount, survey, policy).map(|text| code.about(mount.name, text)));
         }
     }
-    for service in review.services.iter().filter(|_| backups.default.is_some()) {
+    for service in review
+        .services
+        .iter()
+        .filter(|service| expects_backups(stack, &service.spec.task.container))
+    {
         warnings.extend(anonymous_targets(service, survey).into_iter().map(|target| {
-            format!(
+            let message = format!(
                 "{target} of service {} is not backed up: it is an anonymous volume, which is deleted with its task; \
                  mount a named volume there",
                 service.spec.name
-            )
+            );
+FindingCode::NotBackedUp.about(&service.spec.name, message)
         }));
     }
     if review.is_deploy {
-        warnings.extend(stack_policies(stack).filter_map(|policy| of_store(view, policy)));
-        warnings.extend(unused_settings(stack, &all));
+        let texts = stack_policies(stack)
+            .filter_map(|policy| of_store(view, policy))
+            .chain(unused_settings(stack, &all));
+        warnings.extend(texts.map(|text| FindingCode::NotBackedUp.about(&stack.name, text)));
     }
     warnings.into_iter().collect()
 }
@@ -153,7 +174,11 @@ fn unused_settings(stack: &StackSpec, mounts: &[DataMount<'_>]) -> Vec<String> {
         .filter(is_covered)
         .map(|it| &it.service.spec.name)
         .collect();
-    let default = (backups.default.is_some() && covered.is_empty()).then(|| {
+    let is_requested = backups
+        .default
+        .as_ref()
+        .is_some_and(|policy| *policy != default_policy());
+    let default = (is_requested && covered.is_empty()).then(|| {
         format!(
             "the backup policy of stack {} has no effect: no service keeps data in a named volume or a folder on a \
              node's disk",

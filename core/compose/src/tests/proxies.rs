@@ -1,6 +1,7 @@
 //! Tests which stacks get the warning about a proxy that sees one node.
 
 use crate::tests::load_text;
+use shoal_core::review::{Finding, proxies};
 
 const SOCKET: &str = "volumes: ['/var/run/docker.sock:/tmp/docker.sock:ro']";
 const TRAEFIK: &str = "image: x, command: [--providers.docker]";
@@ -11,7 +12,11 @@ fn warnings(proxy: &str, web: &str) -> Vec<String> {
         "services: {{edge: {{{SOCKET}, {proxy}}}, web: {{image: x, {web}}}}}"
     ));
     assert!(loaded.stack.is_some(), "{:?}", loaded.diagnostics);
-    loaded.multi_node_warnings
+    let services = loaded.stack.unwrap().services;
+    Finding::messages(proxies::among(
+        &Vec::from_iter(&services),
+        &services.keys().collect(),
+    ))
 }
 
 fn placed(keys: &str, constraint: &str) -> String {

@@ -1,0 +1,67 @@
+//! Compares the store before and after a request, and returns what its user should know.
+//!
+//! `request::plan` runs the review before anything is committed, so a dry run has the same findings. Those that need
+//! facts from the nodes are in [`data`]; the leader adds them before it proposes a deploy. A [`Gate`] states which
+//! findings refuse the request.
+
+mod automation;
+mod backups;
+pub mod data;
+mod finding;
+mod mounts;
+pub mod proxies;
+mod renames;
+mod routes;
+pub(crate) mod specs;
+
+pub use finding::{Finding, FindingCode, Gate, Level};
+
+use crate::{
+    model::{Service, Stack},
+    store::{Change, Object, ObjectKey, StoreView},
+};
+
+/// The effect of a request.
+#[derive(Debug)]
+pub(crate) struct Transition<'a> {
+    pub(crate) before: &'a StoreView,
+    pub(crate) after: &'a StoreView,
+    pub(crate) changes: &'a [Change],
+    /// The stack that the request deploys or rolls back.
+    pub(crate) stack: Option<&'a Stack>,
+    pub(crate) is_rollback: bool,
+}
+
+impl<'a> Transition<'a> {
+    /// Returns the findings that follow from the store alone.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let checks = [
+            mounts::findings,
+            backups::findings,
+            routes::findings,
+            renames::findings,
+            automation::findings,
+            proxies::findings,
+        ];
+        checks.into_iter().flat_map(|check| check(self)).collect()
+    }
+
+    /// Returns the new state of the services that the request creates or changes.
+    fn written(&self) -> impl Iterator<Item = &'a Service> {
+        self.changes.iter().filter_map(|change| match change {
+            Change::Put(Object::Service(service)) if service.removal.is_none() => Some(&**service),
+            Change::Put(_) | Change::Delete(_) => None,
+        })
+    }
+
+    /// Returns the old state of the services that the request changes or removes.
+    fn replaced(&self) -> impl Iterator<Item = &'a Service> {
+        self.changes.iter().filter_map(|change| {
+            let ObjectKey::Service(id) = change.key() else {
+                return None;
+            };
+            let service = self.before.service(&id)?;
+            service.removal.is_none().then_some(&**service)
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! The findings of a review, and the gate that refuses a request because of them.
+
+use crate::request::rejection::{Rejection, RejectionCode};
+use std::collections::BTreeSet;
+
+/// Maximum number of findings that a rejection quotes. It travels in a header, whose size is limited.
+const MAX_QUOTED: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// The result is as requested, but may be surprising.
+    Note,
+    /// The result is probably not intended.
+    Warning,
+    /// The stack loses data, backups, a route or a route's protection.
+    Loss,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FindingCode {
+    /// A mount shows empty or other data in place of filled data.
+    DataReplaced,
+    /// A service no longer mounts filled data that it wrote to.
+    DataUnmounted,
+    /// An anonymous volume is deleted with files that its task wrote.
+    DataDiscarded,
+    BackupsEnded,
+    RetentionShortened,
+    RouteRemoved,
+    RouteUnprotected,
+    /// A volume starts empty, although Docker or a backup has files for it.
+    StartsEmpty,
+    /// Data is mounted at another path, although the program and its settings are unchanged.
+    MountMoved,
+    /// Tasks that mount the same name see different files.
+    DataSplit,
+    SecondWriter,
+    NotBackedUp,
+    /// Tasks cannot run where they must.
+    Placement,
+    RouteBypassed,
+    UnreadableFile,
+    /// A setting cannot have its intended effect.
+    IneffectiveSetting,
+    /// The findings were lost with the first response to a request.
+    ReviewLost,
+    /// Data stays on its node without a service.
+    DataUnused,
+    UnpinnedImage,
+    /// A setting works differently than in other tools.
+    Remark,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Finding {
+    pub code: FindingCode,
+    /// The name of the service, data or route.
+    pub subject: String,
+    /// A sentence that needs no context, with the remedy if there is one.
+    pub message: String,
+}
+
+/// The findings that refuse a request. By default none does.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gate {
+    /// The lowest level that is refused.
+    pub refuses: Option<Level>,
+    /// The code's name and the subject of each finding that the user has confirmed.
+    pub accepted: BTreeSet<(String, String)>,
+}
+
+impl FindingCode {
+    /// Returns the name by which programs recognise the finding.
+    pub fn name(self) -> &'static str {
+        self.row().0
+    }
+
+    pub fn level(self) -> Level {
+        self.row().1
+    }
+
+    pub fn about(self, subject: impl Into<String>, message: impl Into<String>) -> Finding {
+        Finding {
+            code: self,
+            subject: subject.into(),
+            message: message.into(),
+        }
+    }
+
+    fn row(self) -> (&'static str, Level) {
+        match self {
+            Self::DataReplaced => ("data-replaced", Level::Loss),
+            Self::DataUnmounted => ("data-unmounted", Level::Loss),
+            Self::DataDiscarded => ("data-discarded", Level::Loss),
+            Self::BackupsEnded => ("backups-ended", Level::Loss),
+            Self::RetentionShortened => ("retention-shortened", Level::Loss),
+            Self::RouteRemoved => ("route-removed", Level::Loss),
+            Self::RouteUnprotected => ("route-unprotected", Level::Loss),
+            Self::StartsEmpty => ("starts-empty", Level::Warning),
+            Self::MountMoved => ("mount-moved", Level::Warning),
+            Self::DataSplit => ("data-split", Level::Warning),
+            Self::SecondWriter => ("second-writer", Level::Warning),
+            Self::NotBackedUp => ("not-backed-up", Level::Warning),
+            Self::Placement => ("placement", Level::Warning),
+            Self::RouteBypassed => ("route-bypassed", Level::Warning),
+            Self::UnreadableFile => ("unreadable-file", Level::Warning),
+            Self::IneffectiveSetting => ("ineffective-setting", Level::Warning),
+            Self::ReviewLost => ("review-lost", Level::Warning),
+            Self::DataUnused => ("data-unused", Level::Note),
+            Self::UnpinnedImage => ("unpinned-image", Level::Note),
+            Self::Remark => ("remark", Level::Note),
+        }
+    }
+}
+
+impl Finding {
+    pub fn messages(findings: impl IntoIterator<Item = Self>) -> Vec<String> {
+        findings.into_iter().map(|finding| finding.message).collect()
+    }
+}
+
+impl Gate {
+    pub fn check(&self, findings: &[Finding]) -> Result<(), Rejection> {
+        let refused = findings.iter().filter(|finding| {
+            self.refuses.is_some_and(|level| finding.code.level() >= level)
+                && !self
+                    .accepted
+                    .contains(&(finding.code.name().to_owned(), finding.subject.clone()))
+        });
+        let quoted = Finding::messages(refused.take(MAX_QUOTED).cloned());
+        if quoted.is_empty() {
+            return Ok(());
+        }
+        let message = format!("the review refuses this change: {}", quoted.join("; "));
+        Err(Rejection::new(RejectionCode::InUse, message)
+            .with_hint("nothing was changed; --plan lists all findings"))
+    }
+}

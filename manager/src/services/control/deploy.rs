@@ -1,0 +1,254 @@
+//! Deploys and rolls back stacks: plans the request, completes its review with facts from the nodes, and then proposes it.
+
+use super::{
+    ControlService, images, refusal_status,
+    survey::SurveyOptions,
+    write::{Attempt, parse_request_id, parse_spec, unexpected_response},
+};
+use crate::{access::CallScope, leader::mirrors::MirrorRunner, services::host_paths::HostPathsService};
+use shoal_api::v1;
+use shoal_core::{
+    data::{host_paths, volumes::policy},
+    model::StackSpec,
+    request::{self, Request, Response},
+    review::{Finding, FindingCode, Gate, data::DataReview},
+    store::{Change, StoreView, resolve, stack_history},
+};
+use std::collections::BTreeMap;
+use tonic::Status;
+
+/// A deploy or rollback, with the options of its call.
+pub(super) struct StackWrite {
+    pub(super) request: Request,
+    /// The stack's name or id.
+    pub(super) reference: String,
+    pub(super) is_plan: bool,
+    pub(super) request_id: String,
+    pub(super) attempt: Attempt,
+    pub(super) gate: Gate,
+    pub(super) survey: SurveyOptions,
+}
+
+impl ControlService {
+    pub(super) async fn deploy(
+        &self,
+        scope: &CallScope,
+        mut message: v1::DeployStackRequest,
+        attempt: Attempt,
+    ) -> Result<v1::DeployStackResponse, Status> {
+        let mut spec: StackSpec = parse_spec(message.spec.take())?;
+        images::check_limits(request::limits::stack(&spec))?;
+        self.resolve_images(scope, &mut spec, &message).await?;
+        let lacks_backups = message.default_backups
+            && policy::offer_default(&self.handle.view(), &mut spec, *scope != CallScope::All);
+        let (name, prune) = (spec.name.clone(), message.prune);
+        let runner = MirrorRunner {
+            handle: self.handle.clone(),
+            nodes: self.nodes.clone(),
+        };
+        let write = StackWrite {
+            request: runner
+                .declare(
+                    scope.write(Request::DeployStack { spec, prune }),
+                    message.mirrors.clone(),
+                )
+                .await,
+            reference: name.clone(),
+            is_plan: message.plan,
+            request_id: message.request_id,
+            attempt,
+            gate: message.gate.unwrap_or_default().try_into()?,
+            survey: SurveyOptions {
+                project_paths: message.project_paths,
+                may_query_registries: !message.no_resolve_image,
+            },
+        };
+        let mut response = Box::pin(self.change_stack(write)).await?;
+        if response.settings.is_empty() {
+            // Clients expect a setting for each mirror, which the response to a retry lacks.
+            response
+                .settings
+                .extend(message.mirrors.keys().map(|name| v1::StackSettingChange {
+                    subject: format!("mirror of volume {name}"),
+                    ..Default::default()
+                }));
+        }
+        if lacks_backups {
+            let message = "the stack's data gets no backups; set x-shoal.backup in the compose file";
+            response
+                .review
+                .get_or_insert_default()
+                .findings
+                .push(FindingCode::Remark.about(name, message).into());
+        }
+        Ok(response)
+    }
+
+    /// Pins the images to digests. The tag of a built image may have moved since its build, so that is looked up by digest.
+    async fn resolve_images(
+        &self,
+        scope: &CallScope,
+        spec: &mut StackSpec,
+        message: &v1::DeployStackRequest,
+    ) -> Result<(), Status> {
+        let mut names = BTreeMap::new();
+        for container in spec
+            .services
+            .values_mut()
+            .map(|service| &mut service.task.container)
+        {
+            if let Some(digest) = message.built_images.get(&container.image) {
+                let pinned = format!("{}@{digest}", container.image);
+                names.insert(pinned.clone(), std::mem::replace(&mut container.image, pinned));
+            }
+        }
+        let view = self.handle.view();
+        scope.check_images(
+            &view,
+            spec.services
+                .values()
+                .flat_map(|service| service.task.container.images()),
+        )?;
+        if message.no_resolve_image || message.resolve_changed_images {
+            images::keep_digests(spec, &view);
+        }
+        if message.no_resolve_image {
+            return Ok(());
+        }
+        self.images
+            .pin_stack(spec, !message.resolve_changed_images)
+            .await?;
+        for container in spec
+            .services
+            .values_mut()
+            .map(|service| &mut service.task.container)
+        {
+            if let Some(name) = names.get(&container.image) {
+                container.image.clone_from(name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reviews the request and, unless it is a plan or its gate refuses it, carries it out.
+    pub(super) async fn change_stack(&self, write: StackWrite) -> Result<v1::DeployStackResponse, Status> {
+        let before = self.handle.view();
+        let is_applied =
+            parse_request_id(&write.request_id)?.is_some_and(|id| before.request_outcome(&id).is_some());
+        let mut surveyed = Vec::new();
+        match self.plan(&before, &write.request) {
+            Ok((changes, response)) if write.is_plan || !is_applied => {
+                let Response::Stack { id, .. } = &response else {
+                    return Err(unexpected_response(&response));
+                };
+                let after = with_changes(&before, changes);
+                surveyed = self
+                    .review(DataReview::of_stack(&before, &after, id), write.survey)
+                    .await;
+                if write.is_plan {
+                    // In a dry run, a new stack has no id yet.
+                    return Ok(v1::DeployStackResponse {
+                        id: String::new(),
+                        ..self.stack_response(response, surveyed)?
+                    });
+                }
+                write.gate.check(&surveyed).map_err(refusal_status)?;
+                let paths = HostPathsService::new(self.handle.clone(), self.nodes.clone());
+                paths
+                    .refresh_everywhere(host_paths::of_followers(&after, id))
+                    .await;
+            }
+            Err(rejection) if write.is_plan => return Err(refusal_status(rejection)),
+            // The proposal has the outcome: it also sees the entries in flight, and the requests that have taken effect.
+            Ok(_) | Err(_) => {}
+        }
+        let is_gated = write.gate.refuses.is_some();
+        let request = Request::Gated {
+            gate: write.gate,
+            request: Box::new(write.request),
+        };
+        let response = self
+            .propose_if_changed(request, &write.request_id, write.attempt)
+            .await?;
+        match &response {
+            Response::Stack { changes, .. } if !changes.is_empty() => self.stack_response(response, surveyed),
+            Response::Stack { id, .. } if self.handle.view().services_of_stack(id).next().is_none() => {
+                self.stack_response(response, surveyed)
+            }
+            _ => self.retry_response(&write.reference, is_gated),
+        }
+    }
+
+    fn stack_response(
+        &self,
+        response: Response,
+        surveyed: Vec<Finding>,
+    ) -> Result<v1::DeployStackResponse, Status> {
+        let Response::Stack {
+            id,
+            networks,
+            changes,
+            settings,
+            findings,
+        } = response
+        else {
+            return Err(unexpected_response(&response));
+        };
+        Ok(v1::DeployStackResponse {
+            id: id.to_string(),
+            changes: changes.into_iter().map(Into::into).collect(),
+            networks: networks.into_iter().map(Into::into).collect(),
+            settings: settings.into_iter().map(Into::into).collect(),
+            ..self.with_findings([findings, surveyed].concat())
+        })
+    }
+
+    /// Responds to the retry of a request that has taken effect. The actions are unknown, but the client must learn what to wait for.
+    fn retry_response(&self, reference: &str, is_gated: bool) -> Result<v1::DeployStackResponse, Status> {
+        let view = self.handle.view();
+        let stack = resolve::stack(&view, reference).map_err(refusal_status)?;
+        let services = stack
+            .spec
+            .services
+            .values()
+            .filter_map(|spec| view.service_by_name(&spec.name));
+        let changes = services.map(|service| v1::StackChange {
+            service: service.spec.name.clone(),
+            service_id: Some(service.id.to_string()),
+            revision: stack_history::deployed_revision(&view, stack, service),
+            ..Default::default()
+        });
+        let name = &stack.spec.name;
+        let message = format!(
+            "the change is stored, but its warnings were lost with the first response; see `shoal stack history {name}`"
+        );
+        let finding = (!is_gated).then(|| FindingCode::ReviewLost.about(name, message));
+        Ok(v1::DeployStackResponse {
+            id: stack.id.to_string(),
+            changes: changes.collect(),
+            ..self.with_findings(Vec::from_iter(finding))
+        })
+    }
+
+    fn with_findings(&self, findings: Vec<Finding>) -> v1::DeployStackResponse {
+        v1::DeployStackResponse {
+            position: self.position(),
+            warnings: Finding::messages(findings.clone()),
+            review: Some(v1::Review {
+                findings: findings.into_iter().map(Into::into).collect(),
+            }),
+            ..Default::default()
+        }
+    }
+}
+
+fn with_changes(view: &StoreView, changes: Vec<Change>) -> StoreView {
+    let mut view = view.clone();
+    for change in changes {
+        match change {
+            Change::Put(object) => view.put(object),
+            Change::Delete(key) => drop(view.delete(&key)),
+        }
+    }
+    view
+}

@@ -1,0 +1,132 @@
+//! The findings of deploys that need real nodes or the client's files, the order of builds, and many uploads.
+
+use super::expect;
+use anyhow::Result;
+use shoal_tests::{Host, Lan, cluster, finish};
+
+const IDLE: &str = "command: [sleep, '999'], stop_signal: KILL, deploy: {update_config: {monitor: 1ms}}";
+
+fn write(host: &Host, name: &str, text: &str) -> Result<()> {
+    host.write_file(format!("/srv/My Shop/{name}"), text)
+}
+
+fn write_web(host: &Host, keys: &str) -> Result<()> {
+    let file = format!(
+        "name: shop\nservices: {{web: {{image: 'busybox:1', {IDLE}, {keys}}}}}\nsecrets: {{token: {{environment: PATH}}}}"
+    );
+    write(host, "compose.yaml", &file)
+}
+
+#[test]
+fn a_deploy_reports_what_it_would_delete_or_leave_out() -> Result<()> {
+    let lan = Lan::new()?;
+    let (hosts, laptop) = (cluster(&lan, &["one"], &[])?, lan.client("laptop")?);
+    laptop.write_file("/srv/context", hosts[0].shoal(&["cluster", "client-cert"])?)?;
+    write_web(
+        &laptop,
+        "volumes: [/state, ./uploads:/uploads], environment: [RELEASE]",
+    )?;
+    write(&laptop, "uploads/readme", "text")?;
+    write(&laptop, "uploads/photo", "pixels")?;
+    for (script, part) in [
+        (
+            "shoal context import prod /srv/context; shoal context use prod; shoal up --to prod --strict",
+            "Converged",
+        ),
+        (
+            "RELEASE=2 shoal up --to prod --strict; shoal exec web sh -c 'echo rows >/state/table'",
+            "Converged",
+        ),
+        ("! shoal up --to prod", "give --force"),
+        (
+            "! shoal stack deploy --strict",
+            "loss: this deletes an anonymous volume",
+        ),
+        (
+            "! shoal stack rollback --strict shop",
+            "loss: this deletes an anonymous volume",
+        ),
+        ("shoal exec web cat /state/table", "rows"),
+        (
+            "test $(shoal up --to prod --force --strict 2>&1 | tee /srv/output | grep -c loss:) = 2; cat /srv/output",
+            "Converged",
+        ),
+        (
+            "rm uploads/photo; ! shoal up --to prod --strict",
+            "this deletes \"photo\"",
+        ),
+        (
+            "echo 'services: {}' >compose.override.yaml; shoal up --to prod --plan",
+            "compose.override.yaml is left out",
+        ),
+        (
+            "shoal service update --publish-rm 80 --env-rm KEY web",
+            "--env-rm KEY matches nothing",
+        ),
+        (
+            "tar -cf /srv/files.tar uploads; for _ in $(seq 105); do shoal image import /srv/files.tar; done",
+            "sha256",
+        ),
+    ] {
+        expect(&laptop, script, &[part])?;
+    }
+    write_web(&laptop, "user: '7:7', secrets: [{source: token, mode: 0440}]")?;
+    expect(
+        &laptop,
+        "shoal stack deploy --plan",
+        &["cannot read secret token"],
+    )?;
+    write_web(&laptop, "volumes: ['/proc:/proc:ro']")?;
+    expect(
+        &laptop,
+        "! shoal stack deploy",
+        &["compose.yaml:2:", "/host/proc"],
+    )?;
+    laptop.finish_bare()?;
+    finish(hosts)
+}
+
+#[test]
+fn a_deploy_on_a_server_runs_its_own_base_image_and_edited_files() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let host = &hosts[0];
+    let file = format!(
+        "services:
+  app: {{{IDLE}, volumes: ['./site:/site:ro', ./data:/data], build: {{context: src, dockerfile_inline: FROM base, additional_contexts: [base=service:lib]}}}}
+  lib: {{{IDLE}, build: {{context: src, dockerfile_inline: FROM system}}}}
+  system: {{{IDLE}, build: src, image: 'system:latest'}}"
+    );
+    write(host, "compose.yaml", &file)?;
+    write(host, "src/Dockerfile", "FROM busybox:1\nCOPY version /")?;
+    write(host, "src/version", "one")?;
+    write(host, "site/page", "first")?;
+    // With these names on the node, a wrong order asks no registry.
+    expect(
+        host,
+        "for name in base system myshop-lib; do shoal image tag busybox:1 $name; done",
+        &[],
+    )?;
+    for (edit, parts) in [
+        ("true", ["Creating service myshop_app", "onefirst"]),
+        (
+            "printf two >src/version",
+            ["Updating service myshop_app", "twofirst"],
+        ),
+        ("printf second >site/page", ["./site: edited", "twosecond"]),
+        (
+            "rm -r site; mkdir site; printf third >site/page",
+            ["Updating service myshop_app", "twothird"],
+        ),
+        ("true", ["Keeping service myshop_app", "twothird"]),
+    ] {
+        expect(
+            host,
+            &format!("{edit}; shoal up; shoal exec app cat /version /site/page"),
+            &parts,
+        )?;
+    }
+    expect(host, "mv data old; ! shoal up --strict", &["./data is gone"])?;
+    expect(host, "mkdir data; ! shoal up", &["loss: ./data was replaced"])?;
+    finish(hosts)
+}
