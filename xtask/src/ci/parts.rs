@@ -163,11 +163,12 @@ pub(super) fn select(names: &[String]) -> Result<Vec<(&'static Target, &'static 
         .collect())
 }
 
-/// Returns a line for each target, with the names of its parts.
+/// Lists each target with the names of its parts.
 pub(super) fn listing() -> String {
     let line = |target: &Target| {
         let names = Vec::from_iter(target.parts.iter().map(|part| part.name));
-        format!("{}: {}\n", target.name, names.join(" "))
+        let lines = names.chunks(4).map(|names| format!("  {}\n", names.join(" ")));
+        format!("{}:\n{}", target.name, String::from_iter(lines))
     };
     TARGETS.iter().map(line).collect()
 }
