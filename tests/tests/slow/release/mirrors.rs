@@ -53,6 +53,11 @@ fn a_database_survives_each_of_its_machines() -> Result<()> {
 }
 
 #[test]
+fn a_blackout_and_a_failed_disk_lose_no_commit() -> Result<()> {
+    with_site(lose_power_and_disk)
+}
+
+#[test]
 fn a_mirror_is_converted_restored_grown_and_moved() -> Result<()> {
     with_site(|site| {
         convert_both_ways(site)?;
@@ -66,8 +71,15 @@ fn a_mirror_survives_the_maintenance_of_its_machines() -> Result<()> {
     with_site(maintain)
 }
 
+fn cut_power(machine: &mut Machine, fails: bool) -> Result<()> {
+    if fails {
+        machine.power_off()
+    } else {
+        machine.power_on()
+    }
+}
+
 fn lose_machines(site: &mut Site<'_>) -> Result<()> {
-    let cut_power = |it: &mut Machine, fails| if fails { it.power_off() } else { it.power_on() };
     let cut_link = |it: &mut Machine, fails: bool| it.set_linked(!fails);
     site.place_primary(true)?;
     for role in [0, 1] {
@@ -75,7 +87,10 @@ fn lose_machines(site: &mut Site<'_>) -> Result<()> {
         site.survive(role, "a cut link", cut_link)?;
     }
     site.survive(0, "a suspension", |it, fails| it.set_suspended(fails))?;
-    site.survive(2, "a cut link", cut_link)?;
+    site.survive(2, "a cut link", cut_link)
+}
+
+fn lose_power_and_disk(site: &mut Site<'_>) -> Result<()> {
     site.machines.iter_mut().try_for_each(Machine::power_off)?;
     site.machines.iter_mut().try_for_each(Machine::power_on)?;
     site.check("a power cut of all")?;
