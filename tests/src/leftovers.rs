@@ -4,7 +4,7 @@
 //! `find` is the check after a passed test. `clear` cleans up after a failed one, so that later tests start
 //! clean.
 
-use crate::network::links_of;
+use crate::{WAIT_TIMEOUT, network::links_of, until};
 use anyhow::{Context, Result, ensure};
 use std::{
     fmt, fs,
@@ -67,9 +67,7 @@ impl Leftovers {
         };
         kill_all(&found.processes);
         // Containers have their own mount namespaces, so they are found by cgroup.
-        for cgroup in &found.cgroups {
-            remove_cgroup(cgroup);
-        }
+        drop(remove_cgroups(&found.cgroups));
     }
 }
 
@@ -92,8 +90,17 @@ fn kill(pid: rustix::process::Pid) {
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap_or_default();
 }
 
+/// Kills the processes of these cgroups, and removes the cgroups once those have exited.
+pub(crate) fn remove_cgroups(cgroups: &[PathBuf]) -> Result<()> {
+    until("the host's cgroups to be removed", WAIT_TIMEOUT, || {
+        cgroups.iter().for_each(|cgroup| remove_cgroup(cgroup));
+        ensure!(!cgroups.iter().any(|cgroup| cgroup.exists()), "{cgroups:?}");
+        Ok(())
+    })
+}
+
 /// Kills the processes of a cgroup and its descendants, and removes the cgroups that are already empty.
-pub(crate) fn remove_cgroup(cgroup: &Path) {
+fn remove_cgroup(cgroup: &Path) {
     for entry in fs::read_dir(cgroup).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_cgroup(&entry.path());

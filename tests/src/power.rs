@@ -6,7 +6,7 @@
 use crate::{
     Host, WAIT_TIMEOUT,
     holder::NamespaceHolder,
-    leftovers::{cgroups, processes, remove_cgroup},
+    leftovers::{cgroups, processes, remove_cgroups},
     root::RootFileSystem,
     until,
 };
@@ -54,11 +54,7 @@ impl Host {
         if let Some(mut daemon) = self.daemon.take() {
             daemon.wait()?;
         }
-        until("the host's cgroups to be removed", WAIT_TIMEOUT, || {
-            cgroups.iter().for_each(|cgroup| remove_cgroup(cgroup));
-            ensure!(!cgroups.iter().any(|cgroup| cgroup.exists()), "{cgroups:?}");
-            Ok(())
-        })?;
+        remove_cgroups(&cgroups)?;
         let next = boot(&self.root, self.name())?;
         for uplink in &uplinks {
             self.run("ip", &format!("link set {} netns {}", uplink.name, next.id()))?;
