@@ -45,20 +45,38 @@ fn edited_folders_arrive_until_a_task_changes_them() -> Result<()> {
     exec(one, "web", "echo certificate > /acme.json")?;
 
     laptop.write_file("/srv/shop/conf/site", "new\n")?;
-    laptop.run("rm", "/srv/shop/conf/gone")?;
     let output = deploy_strictly(&laptop)?;
     ensure!(
         output.contains("replaced with this directory") && output.contains("Updating service"),
         "{output}"
     );
-    let files = || exec(one, "web", "cat /conf/* /acme.json; ls /conf");
-    ensure!(files()? == "key\nnew\ncertificate\nkey\nsite\n", "{}", files()?);
+    let expect_files = |expected: &str| {
+        let found = exec(one, "web", "cat /conf/* /acme.json; ls /conf")?;
+        ensure!(found == expected, "{found}");
+        Ok(())
+    };
+    expect_files("key\nnew\ncertificate\ngone\nkey\nsite\n")?;
+
+    // A deleted file may be one that only another checkout has.
+    laptop.write_file("/srv/shop/conf/site", "newest\n")?;
+    laptop.run("rm", "/srv/shop/conf/gone")?;
+    for (flags, succeeds, files) in [
+        (
+            &["--strict"][..],
+            false,
+            "key\nnew\ncertificate\ngone\nkey\nsite\n",
+        ),
+        (&[], true, "key\nnewest\ncertificate\nkey\nsite\n"),
+    ] {
+        let (has_succeeded, output) = deploy(&laptop, flags)?;
+        ensure!(
+            has_succeeded == succeeds && output.contains("this deletes \"gone\""),
+            "{output}"
+        );
+        expect_files(files)?;
+    }
     one.shoal(&["stack", "rollback", "shop"])?;
-    ensure!(
-        files()? == "key\nold\ncertificate\ngone\nkey\nsite\n",
-        "{}",
-        files()?
-    );
+    expect_files("key\nnew\ncertificate\ngone\nkey\nsite\n")?;
 
     exec(one, "web", "echo row > /conf/rows")?;
     let (has_succeeded, output) = deploy(&laptop, &["--strict"])?;
@@ -77,7 +95,7 @@ fn edited_folders_arrive_until_a_task_changes_them() -> Result<()> {
         "{output}"
     );
     exec(one, "cache", "echo hit > /cache/page")?;
-    ensure!(exec(one, "web", "cat /conf/site /conf/rows /conf/cache/page")? == "old\nrow\nhit\n");
+    ensure!(exec(one, "web", "cat /conf/site /conf/rows /conf/cache/page")? == "new\nrow\nhit\n");
     laptop.finish_bare()?;
     finish(hosts)
 }
