@@ -28,6 +28,9 @@ fn a_deploy_reports_what_it_would_delete_or_leave_out() -> Result<()> {
     )?;
     write(&laptop, "uploads/readme", "text")?;
     write(&laptop, "uploads/photo", "pixels")?;
+    // A test host's `SHOAL_HOST` would override the context.
+    let expect =
+        |script: &str, parts: &[&str]| expect(&laptop, &format!("unset SHOAL_HOST; {script}"), parts);
     for (script, part) in [
         (
             "shoal context import prod /srv/context; shoal context use prod; shoal up --to prod --strict",
@@ -68,20 +71,12 @@ fn a_deploy_reports_what_it_would_delete_or_leave_out() -> Result<()> {
             "sha256",
         ),
     ] {
-        expect(&laptop, script, &[part])?;
+        expect(script, &[part])?;
     }
     write_web(&laptop, "user: '7:7', secrets: [{source: token, mode: 0440}]")?;
-    expect(
-        &laptop,
-        "shoal stack deploy --plan",
-        &["cannot read secret token"],
-    )?;
+    expect("shoal stack deploy --plan", &["cannot read secret token"])?;
     write_web(&laptop, "volumes: ['/proc:/proc:ro']")?;
-    expect(
-        &laptop,
-        "! shoal stack deploy",
-        &["compose.yaml:2:", "/host/proc"],
-    )?;
+    expect("! shoal stack deploy", &["compose.yaml:2:", "/host/proc"])?;
     laptop.finish_bare()?;
     finish(hosts)
 }
