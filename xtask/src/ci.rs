@@ -33,7 +33,7 @@ use summary::{Outcome, Summary};
 const TEST_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 
 #[derive(Args)]
-#[command(arg_required_else_help = true, after_help = format!("Targets and their parts:\n{}", parts::listing()))]
+#[command(arg_required_else_help = true, after_help = format!("Targets and their parts. A host test belongs to the longest prefix that it has.\n\n{}", parts::listing()))]
 pub(crate) struct CiArgs {
     /// The parts or targets to run.
     #[arg(value_name = "PART", required = true)]

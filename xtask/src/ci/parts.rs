@@ -164,14 +164,30 @@ pub(super) fn select(names: &[String]) -> Result<Vec<(&'static Target, &'static 
         .collect())
 }
 
-/// Lists each target with the names of its parts.
+/// Lists each target with its parts, and the checks that they run.
 pub(super) fn listing() -> String {
-    let line = |target: &Target| {
-        let names = Vec::from_iter(target.parts.iter().map(|part| part.name));
-        let lines = names.chunks(4).map(|names| format!("  {}\n", names.join(" ")));
-        format!("{}:\n{}", target.name, String::from_iter(lines))
+    let row = |part: &Part| format!("  {:24}{}\n", part.name, describe(part));
+    let section = |target: &Target| {
+        let rows = String::from_iter(target.parts.iter().map(row));
+        format!("{}:\n{rows}", target.name)
     };
-    TARGETS.iter().map(line).collect()
+    TARGETS.iter().map(section).collect()
+}
+
+fn describe(part: &Part) -> String {
+    match part.work {
+        Work::Tidy => "conventions, formatting and the lints of scripts".to_owned(),
+        Work::Clippy => "Clippy".to_owned(),
+        Work::Unit(folders) => format!("the crates in {}/", folders.join("/, ")),
+        Work::Simulation(Seeds::Fixed) => "the simulator, with fixed seeds".to_owned(),
+        Work::Simulation(Seeds::Daily) => "the simulator, with the day's seeds".to_owned(),
+        Work::Simulation(Seeds::PlantedBugs) => "the simulator, which must find each planted bug".to_owned(),
+        Work::Hosts(_, _, prefixes) if [PROMISES, SLOW_PROMISES].contains(&part.name) => {
+            format!("{}* and tests of docs/promises.md", prefixes.join("*, "))
+        }
+        Work::Hosts(_, _, prefixes) => format!("{}*", prefixes.join("*, ")),
+        Work::Make(args) => format!("make {args}"),
+    }
 }
 
 #[cfg(test)]
@@ -190,6 +206,7 @@ mod tests {
         let selected = select(&["clippy".to_owned(), "lint".to_owned()]).unwrap();
         assert!(selected.iter().map(|(_, part)| part.name).eq(["tidy", "clippy"]));
         let error = select(&["lint".to_owned(), "unit".to_owned()]).unwrap_err();
-        assert!(error.to_string().contains("unit-core"), "{error}");
+        let is_listed = |line: &str| line.contains("unit-core") && line.ends_with("core/, api/");
+        assert!(error.to_string().lines().any(is_listed), "{error}");
     }
 }
