@@ -26,9 +26,11 @@ pub mod meta;
 mod mirror;
 pub mod network;
 pub mod node;
+mod outcome;
 pub mod payload;
 mod port_source;
 pub mod project;
+pub mod reason_texts;
 pub mod resources;
 pub mod rights;
 mod route;
@@ -88,9 +90,10 @@ pub use network::{
 };
 pub use node::{
     Availability, HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, ManagerStatus, Node,
-    NodeDescription, NodeEncryption, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Role,
-    host_of, split_version,
+    NodeDescription, NodeEncryption, NodeProblem, NodeProblemKind, NodeSpec, NodeState, NodeStatus,
+    PathFault, Platform, Role, host_of, split_version,
 };
+pub use outcome::{Completion, Outcome, RollbackOrigin, UsedData};
 pub use payload::{
     Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
 };
@@ -119,12 +122,7 @@ pub use stack::{
 pub use standalone::{
     LiveLimits, StandaloneSpec, StopOptions, anonymous_volume, is_anonymous_volume_of, uses_volume,
 };
-pub use task::HEALTHY;
-pub(crate) use task::SCALED_TO_ZERO;
-pub use task::{
-    CONTAINER_LOST, DesiredState, KILLED_BY_USER, NODE_DISK_BROKEN, NODE_DOWN, OUT_OF_MEMORY, RestartHistory,
-    STOPPED_WITH_NODE, Slot, Task, TaskState, TaskStatus, UNHEALTHY,
-};
+pub use task::{DesiredState, RestartHistory, Slot, Task, TaskReason, TaskState, TaskStatus};
 pub use time::{Timestamp, WallTime};
 pub use trust::{ApprovedImage, JoinTicket, RootRotation, RotationPhase, Trust};
 pub use underlay::{
@@ -135,4 +133,4 @@ pub use volume::{
     ClusterVolume, OperationKind, OperationStep, OperationVolume, StaleCopy, StaleReason, VolumeOperation,
     VolumeReplica,
 };
-pub use wait::{Wait, WaitCode, WaitOwner};
+pub use wait::{Wait, WaitCause, WaitCode, WaitOwner};

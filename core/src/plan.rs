@@ -11,6 +11,7 @@ pub(crate) mod job_runs;
 pub mod liveness;
 pub(crate) mod node_health;
 pub(crate) mod orchestrator;
+pub(crate) mod outcome;
 pub mod planner;
 pub(crate) mod reaper;
 pub mod rebalancer;

@@ -47,6 +47,9 @@ mod one_offs;
 #[path = "planning/operators.rs"]
 mod operators;
 #[cfg(test)]
+#[path = "planning/outcomes.rs"]
+mod outcomes;
+#[cfg(test)]
 #[path = "planning/powers.rs"]
 mod powers;
 #[cfg(test)]

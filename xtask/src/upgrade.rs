@@ -17,7 +17,7 @@ use std::{fs, path::PathBuf, process::Command};
 use workload::Totals;
 
 /// The commit of the last release.
-const RELEASE: &str = "1a41b9ff";
+const RELEASE: &str = "89141edc";
 
 #[derive(Args)]
 pub(crate) struct UpgradeArgs {

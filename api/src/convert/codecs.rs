@@ -4,6 +4,7 @@
 //! of the stored format, so a field's codec must not change once it has been released.
 
 use super::{Malformed, Wire};
+use std::convert::Infallible;
 
 /// Converts with `Wire`. Used for fields without `with`; an absent message is then an error.
 pub(super) struct Plain;
@@ -74,6 +75,19 @@ impl UnspecifiedIsDefault {
 
     pub(super) fn decode<T: Wire<i32> + Default>(self, number: i32) -> Result<T, T::Error> {
         OrDefault.decode((number != 0).then_some(number))
+    }
+}
+
+/// Encodes `None` as an enum's `UNSPECIFIED`. A value that only a newer sender knows is also read as `None`.
+pub(super) struct UnknownIsNone;
+
+impl UnknownIsNone {
+    pub(super) fn encode<T: Wire<i32>>(self, value: Option<T>) -> i32 {
+        value.map_or(0, T::into_wire)
+    }
+
+    pub(super) fn decode<T: Wire<i32>>(self, number: i32) -> Result<Option<T>, Infallible> {
+        Ok(T::from_wire(number).ok())
     }
 }
 

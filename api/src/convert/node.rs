@@ -1,10 +1,10 @@
 //! Conversions for nodes and their resources.
 
-use super::codecs::{EmptyIsNone, OrDefault};
+use super::codecs::{EmptyIsNone, OrDefault, UnknownIsNone};
 use crate::v1;
 use shoal_core::model::{
     Availability, DataRecord, HostPath, ManagerStatus, Node, NodeCondition, NodeDescription, NodeEncryption,
-    NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Resources, Role,
+    NodeProblem, NodeProblemKind, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Resources, Role,
 };
 use std::net::IpAddr;
 
@@ -91,7 +91,10 @@ wire_struct!(NodeEncryption <=> v1::NodeEncryption {
 wire_struct!(infallible NodeProblem <=> v1::NodeProblem {
     what,
     remedy,
+    kind with UnknownIsNone,
 });
+
+same_variants!(NodeProblemKind, v1::NodeProblemKind, UnpublishedPort, DistantPeer);
 
 wire_struct!(NodeStatus <=> v1::NodeStatus {
     state,

@@ -4,13 +4,14 @@
 
 use super::{
     Malformed, Wire,
-    codecs::{OmitDefault, OrDefault, UnspecifiedIsDefault},
+    codecs::{OmitDefault, OrDefault, UnknownIsNone, UnspecifiedIsDefault},
 };
 use crate::v1;
 use shoal_core::model::{
-    Dependency, EndpointMode, FailureAction, Mode, Placement, PortMode, Preference, PreviousSpec, Protocol,
-    PublishedPort, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec,
-    StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
+    Completion, Dependency, EndpointMode, FailureAction, Mode, Outcome, Placement, PortMode, Preference,
+    PreviousSpec, Protocol, PublishedPort, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey,
+    RollbackOrigin, Service, ServiceSpec, StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState,
+    UpdateStatus, UsedData, VolumeNode,
 };
 
 same_variants!(RestartCondition, v1::RestartCondition, None, OnFailure, Any);
@@ -26,6 +27,8 @@ same_variants!(
     RollbackPaused,
     RolledBack
 );
+same_variants!(RollbackOrigin, v1::RollbackOrigin, User, Updater);
+same_variants!(Outcome, v1::Outcome, Unproven, Failed, Good);
 same_variants!(StartCondition, v1::StartCondition, Started, Healthy, Completed);
 same_variants!(Protocol, v1::Protocol, Tcp, Udp, Sctp);
 same_variants!(PortMode, v1::PortMode, Host, Ingress);
@@ -136,6 +139,7 @@ wire_struct!(UpdateStatus <=> v1::UpdateStatus {
     monitor_until,
     canary,
     moved_routes,
+    rollback_origin with UnknownIsNone,
 });
 
 wire_struct!(PublishedPort <=> v1::PublishedPort {
@@ -161,6 +165,17 @@ wire_struct!(Revision <=> v1::Revision {
     payloads,
     docker_spec,
     publish_from,
+    outcome with OmitDefault,
+    completion,
+});
+
+wire_struct!(Completion <=> v1::Completion {
+    data,
+});
+
+wire_struct!(UsedData <=> v1::UsedData {
+    name,
+    id,
 });
 
 /// Converts the `mode` oneof of a message.

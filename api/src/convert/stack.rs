@@ -20,6 +20,7 @@ wire_struct!(Stack <=> v1::Stack {
     spec,
     revision,
     history,
+    deployed,
 });
 
 wire_struct!(StackRevision <=> v1::StackRevision {
@@ -130,6 +131,7 @@ impl From<StackSettingChange> for v1::StackSettingChange {
     fn from(change: StackSettingChange) -> Self {
         Self {
             subject: change.subject,
+            mirror: change.mirror,
             action: v1::StackAction::from(change.action).into(),
             details: change.details,
         }

@@ -4,11 +4,13 @@
 
 use super::{
     Malformed, Wire,
-    codecs::{OmitDefault, OrDefault},
+    codecs::{OmitDefault, OrDefault, UnknownIsNone},
     decode,
 };
 use crate::v1;
-use shoal_core::model::{DesiredState, RestartHistory, Slot, Task, TaskState, TaskStatus, Wait, WaitCode};
+use shoal_core::model::{
+    DesiredState, RestartHistory, Slot, Task, TaskReason, TaskState, TaskStatus, Wait, WaitCause, WaitCode,
+};
 
 same_variants!(DesiredState, v1::DesiredState, Ready, Running, Shutdown, Remove);
 same_variants!(
@@ -51,6 +53,18 @@ same_variants!(
     NetworkNotReady,
     Stopping,
 );
+same_variants!(WaitCause, v1::WaitCause, NodeLost, ScaledToZero);
+same_variants!(
+    TaskReason,
+    v1::TaskReason,
+    ContainerLost,
+    NodeShutdown,
+    KilledByUser,
+    OutOfMemory,
+    Unhealthy,
+    CheckPassing,
+    CheckFailing
+);
 
 wire_struct!(Task <=> v1::Task {
     id,
@@ -89,12 +103,14 @@ wire_struct!(TaskStatus <=> v1::TaskStatus {
     at,
     wall,
     started,
+    reason with UnknownIsNone,
 });
 
 wire_struct!(Wait <=> v1::Wait {
     code,
     since,
     detail,
+    cause with UnknownIsNone,
 });
 
 wire_message!(Slot <=> v1::Slot);

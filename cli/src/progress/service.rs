@@ -4,9 +4,11 @@
 //! no update is in progress, and every task has outlived the monitor period. A job has converged when it has
 //! completed or has a schedule, and an update with canaries when they wait for their promotion.
 
-use super::task::{is_done, is_on_down_node};
+use super::task::is_done;
 use shoal_core::{
-    model::{DesiredState, Mode, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateState},
+    model::{
+        DesiredState, Mode, RollbackOrigin, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateState,
+    },
     plan::restart,
 };
 use std::{
@@ -91,12 +93,12 @@ impl ServiceProgress {
             update.state == UpdateState::RollingBack
                 || (is_replaced && update.state == UpdateState::RolledBack)
         });
-        self.superseded |= is_replaced && (rollback.is_none() || service.previous_revision.is_some());
+        let is_automatic = service.rollback_origin() == Some(RollbackOrigin::Updater);
+        self.superseded |= is_replaced && (rollback.is_none() || !is_automatic);
         let rollback = rollback?;
         self.is_rollback = true;
-        // Only an automatic rollback is a failure, and it is reported once. A rollback that a user requested
-        // can be told apart because it leaves `previous_revision` set.
-        if service.previous_revision.is_some() || self.rolled_back.is_some() {
+        // Only an automatic rollback is a failure, and it is reported once.
+        if !is_automatic || self.rolled_back.is_some() {
             return None;
         }
         self.rolled_back = Some(rollback.message.clone());
@@ -145,7 +147,7 @@ impl ServiceProgress {
     /// Returns the newest task of each slot, preferring tasks that are desired to run.
     pub(super) fn newest_tasks(&self) -> BTreeMap<&Slot, &Task> {
         let mut newest: BTreeMap<&Slot, &Task> = BTreeMap::new();
-        for task in self.tasks.values().filter(|task| !is_on_down_node(task)) {
+        for task in self.tasks.values().filter(|task| !task.is_abandoned()) {
             let best = newest.entry(&task.slot).or_insert(task);
             let rank = |task: &Task| (task.desired <= DesiredState::Running, task.sequence);
             if rank(task) > rank(best) {
@@ -159,7 +161,7 @@ impl ServiceProgress {
     pub(super) fn unreached_slot(&self) -> Option<&Slot> {
         let (revision, newest) = (self.service.as_ref()?.revision, self.newest_tasks());
         let is_unreached = |task: &&Task| {
-            is_on_down_node(task)
+            task.is_abandoned()
                 && (task.desired == DesiredState::Remove || task.revision != revision)
                 && newest
                     .get(&task.slot)
@@ -195,7 +197,7 @@ impl ServiceProgress {
         let done = newest.values().filter(|task| is_done(task, service)).count();
         // A task that is shutting down must not still run next to its replacement.
         let old_runs = self.tasks.values().any(|task| {
-            !task.status.state.is_terminal() && task.desired > DesiredState::Running && !is_on_down_node(task)
+            !task.status.state.is_terminal() && task.desired > DesiredState::Running && !task.is_abandoned()
         });
         match service.spec.mode {
             Mode::Replicated { replicas } => {

@@ -2,7 +2,7 @@
 
 use super::{
     service::ServiceProgress,
-    task::{explain_wait, is_done, is_on_down_node},
+    task::{explain_wait, is_done},
 };
 use crate::units::human_duration;
 use shoal_core::model::{DesiredState, Mode, Service, Slot, Task, TaskState, UpdateState, Wait, WaitOwner};
@@ -175,7 +175,7 @@ impl ServiceProgress {
     fn task_waits(&self) -> Vec<WaitGroup> {
         // Take each slot's wait reason from its newest task. If that has none, use an older task's, such as
         // one that is still stopping.
-        let older = self.tasks.values().filter(|task| !is_on_down_node(task));
+        let older = self.tasks.values().filter(|task| !task.is_abandoned());
         let mut by_slot: BTreeMap<&Slot, &Wait> = BTreeMap::new();
         for task in self.newest_tasks().into_values().chain(older) {
             if let Some(wait) = &task.wait {

@@ -1,18 +1,6 @@
 //! Classifies and describes individual tasks for progress output.
 
-use shoal_core::model::{
-    DesiredState, NODE_DISK_BROKEN, NODE_DOWN, RestartCondition, Service, Task, TaskState, Wait, WaitCode,
-};
-
-/// Returns whether the task was abandoned because its node is down. Its end is not reported until the node
-/// returns.
-pub(super) fn is_on_down_node(task: &Task) -> bool {
-    task.desired > DesiredState::Running
-        && task
-            .wait
-            .as_ref()
-            .is_some_and(|wait| wait.detail == NODE_DOWN || wait.detail == NODE_DISK_BROKEN)
-}
+use shoal_core::model::{DesiredState, RestartCondition, Service, Task, TaskState, Wait, WaitCode};
 
 /// Returns whether the task runs the current revision, is dormant, or has completed as its restart policy allows. A job's
 /// task must have completed.

@@ -7,9 +7,9 @@ mod output;
 
 use super::{Outcome, Progress, Status, WatchEvent};
 use shoal_core::model::{
-    DesiredState, IdGen, Meta, Mode, NODE_DOWN, RestartCondition, RestartHistory, Service, ServiceEndpoint,
-    ServiceId, ServiceSpec, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, UpdateConfig,
-    UpdateState, UpdateStatus, Version, Wait, WaitCode, WallTime,
+    DesiredState, IdGen, Meta, Mode, RestartCondition, RestartHistory, Service, ServiceEndpoint, ServiceId,
+    ServiceSpec, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, UpdateConfig, UpdateState,
+    UpdateStatus, Version, Wait, WaitCode, WallTime, reason_texts::NODE_DOWN,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -28,6 +28,7 @@ fn wait(code: WaitCode, detail: &str) -> Option<Wait> {
         code,
         since: Timestamp::ZERO,
         detail: detail.to_owned(),
+        cause: None,
     })
 }
 
@@ -112,6 +113,7 @@ impl World {
                 started: None,
                 at: Timestamp::ZERO,
                 wall: WallTime(0),
+                reason: None,
             },
             not_before: None,
             network_container: None,
@@ -220,6 +222,7 @@ fn blocked_update_fails() {
         monitor_until: None,
         canary: None,
         moved_routes: Vec::new(),
+        rollback_origin: None,
     };
     update.set_blocked(Some("node n3 is paused"));
     world.service.update = Some(update);
@@ -337,6 +340,7 @@ fn update_counts_only_new_tasks_and_waits_for_completion() {
         monitor_until: None,
         canary: None,
         moved_routes: Vec::new(),
+        rollback_origin: None,
     };
     world.service.update = Some(update.clone());
     world.send_service();
@@ -513,6 +517,7 @@ fn automatic_rollback_fails_and_manual_rollback_converges() {
             monitor_until: None,
             canary: None,
             moved_routes: Vec::new(),
+            rollback_origin: None,
         };
         world.service.update = Some(update.clone());
         let message = previous.is_none().then(|| "web: web.1 failed".to_owned());

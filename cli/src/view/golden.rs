@@ -85,6 +85,8 @@ fn task_json(objects: &Objects) -> Value {
         payloads: service.payloads.clone(),
         docker_spec: String::new(),
         publish_from: Vec::new(),
+        outcome: Default::default(),
+        completion: None,
     };
     // Pass no revision for an unassigned task, so that the output without one is tested too.
     task::json(&summary, task.node.as_ref().map(|_| &revision))

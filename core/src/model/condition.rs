@@ -53,6 +53,7 @@ impl NodeCondition {
         NodeProblem {
             what: what.to_owned(),
             remedy,
+            kind: None,
         }
     }
 }

@@ -4,7 +4,7 @@
 //! serve reads.
 
 use crate::{
-    model::{OUT_OF_MEMORY, RestartCondition, Service, Task, TaskState, TaskStatus, WallTime},
+    model::{RestartCondition, Service, Task, TaskReason, TaskStatus, WallTime},
     plan::orchestrator::standalone,
     store::StoreView,
 };
@@ -53,18 +53,16 @@ pub fn state(view: &StoreView, service: &Service) -> ContainerState {
     let last = tasks.last().copied();
     let ended = tasks.iter().rev().find(|task| task.status.state.is_terminal());
     // A task waiting out its restart delay has not run yet, so report its predecessor's run.
-    let run = tasks.iter().rev().find(|task| has_run(&task.status));
+    let run = tasks.iter().rev().find(|task| task.status.has_run());
     let status = ended.map(|task| &task.status);
     let error = last.and_then(|task| task.status.error.clone());
     ContainerState {
         phase: last.map_or(ContainerPhase::Created, |task| phase(view, service, task)),
         exit_code: status.and_then(|status| status.exit_code),
-        out_of_memory: status
-            .and_then(|status| status.error.as_deref())
-            .is_some_and(|error| error.starts_with(OUT_OF_MEMORY)),
+        out_of_memory: status.and_then(TaskStatus::reason) == Some(TaskReason::OutOfMemory),
         error: error.or_else(|| status.and_then(|status| status.error.clone())),
         started: run.map(|task| started_at(&task.status)),
-        finished: status.filter(|status| has_run(status)).map(|status| status.wall),
+        finished: status.filter(|status| status.has_run()).map(|status| status.wall),
         restarts: last.map_or(0, |task| task.restarts.count),
         task: last.cloned(),
     }
@@ -86,15 +84,15 @@ pub fn starts_with_its_node(view: &StoreView, service: &Service) -> bool {
 
 fn phase(view: &StoreView, service: &Service, last: &Task) -> ContainerPhase {
     let is_up = standalone::is_up(view, service);
-    if has_run(&last.status) && !last.status.state.is_terminal() {
+    if last.status.has_run() && !last.status.state.is_terminal() {
         ContainerPhase::Running
     } else if is_up && (is_restart(view, service, last) || last.status.state.is_terminal()) {
         ContainerPhase::Restarting
-    } else if last.status.state.is_terminal() && has_run(&last.status) {
+    } else if last.status.state.is_terminal() && last.status.has_run() {
         ContainerPhase::Exited
     } else {
         let mut tasks = view.tasks_of_service(&service.id);
-        match tasks.any(|task| has_run(&task.status)) {
+        match tasks.any(|task| task.status.has_run()) {
             true => ContainerPhase::Exited,
             false => ContainerPhase::Created,
         }
@@ -107,12 +105,6 @@ fn is_restart(view: &StoreView, service: &Service, task: &Task) -> bool {
     let earlier = standalone.map_or(0, |standalone| standalone.earlier_tasks);
     let mut tasks = view.tasks_of_service(&service.id);
     tasks.any(|other| other.sequence > earlier && other.sequence < task.sequence)
-}
-
-/// Returns whether the task ever had a process. A short-lived one may exit before it is reported as running,
-/// leaving only its pid.
-pub fn has_run(status: &TaskStatus) -> bool {
-    status.pid.is_some() || status.started.is_some() || status.state == TaskState::Running
 }
 
 /// Returns the start time on the node's wall clock: the time of the latest status, minus the run time that

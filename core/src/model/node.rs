@@ -5,7 +5,7 @@
 
 use super::{
     DataId, DataRecord, GenericResources, Labels, Meta, NodeCondition, NodeId, PublicKey, PublishedPort,
-    Resources, Timestamp, WallTime,
+    Resources, Timestamp, WallTime, reason_texts::UNPUBLISHED_PORT,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -196,22 +196,29 @@ pub struct NodeProblem {
     pub what: String,
     /// The command or setting that would fix it.
     pub remedy: String,
+    /// Read it with [`Self::kind`], since older nodes and entry formats omit it.
+    #[serde(default)]
+    pub kind: Option<NodeProblemKind>,
+}
+
+/// The problems of a node that are treated differently from the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum NodeProblemKind {
+    /// The node cannot bind a published port.
+    UnpublishedPort,
+    /// Another node is far away, which an operator cannot repair.
+    DistantPeer,
 }
 
 impl NodeProblem {
-    const UNPUBLISHED_PORT: &str = "a port is not published on this node: ";
-
     /// Creates the problem of a published port that the node cannot bind. `reason` starts with the port, as in
     /// `8080/tcp` or `127.0.0.1:8080/tcp`.
     pub fn unpublished_port(reason: &str) -> Self {
         Self {
-            what: format!("{}{reason}", Self::UNPUBLISHED_PORT),
+            what: format!("{UNPUBLISHED_PORT}{reason}"),
             remedy: "stop the program that holds the port, or publish another port".to_owned(),
+            kind: Some(NodeProblemKind::UnpublishedPort),
         }
-    }
-
-    pub(crate) fn is_port_conflict(&self) -> bool {
-        self.what.starts_with(Self::UNPUBLISHED_PORT)
     }
 
     /// Returns why the node cannot bind `port`, if that is the problem.
@@ -221,7 +228,7 @@ impl NodeProblem {
             || number.to_string(),
             |ip| SocketAddr::new(ip, number).to_string(),
         );
-        let reason = self.what.strip_prefix(Self::UNPUBLISHED_PORT)?;
+        let reason = self.what.strip_prefix(UNPUBLISHED_PORT)?;
         reason
             .starts_with(&format!("{address}/{}", port.protocol.name()))
             .then_some(reason)

@@ -4,9 +4,10 @@
 //! one, and the updater then replaces the tasks of older revisions. Defaults match Swarm's.
 
 use super::{
-    AutomationSpec, AutomationStatus, CanaryStatus, ContainerSpec, EndpointMode, HttpRoute, Labels, Meta,
-    NetworkUse, NodeId, PayloadKey, Platform, PortSource, ResolvedNetworkUse, Resources, RoutingSpec,
-    ServiceEndpoint, ServiceId, StackId, StandaloneSpec, Timestamp, WallTime,
+    AutomationSpec, AutomationStatus, CanaryStatus, Completion, ContainerSpec, EndpointMode, HttpRoute,
+    Labels, Meta, NetworkUse, NodeId, Outcome, PayloadKey, Platform, PortSource, ResolvedNetworkUse,
+    Resources, RollbackOrigin, RoutingSpec, ServiceEndpoint, ServiceId, StackId, StandaloneSpec, Timestamp,
+    WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -59,6 +60,21 @@ impl Service {
         RevisionKey {
             service: self.id.clone(),
             number: self.revision,
+        }
+    }
+
+    /// Returns who began the rollback by which the service has reached its revision, if there was one.
+    pub fn rollback_origin(&self) -> Option<RollbackOrigin> {
+        let update = self.update.as_ref()?;
+        // In older entry formats, the only sign of an automatic rollback is that it leaves no revision to return to.
+        let inferred = self
+            .previous_revision
+            .map_or(RollbackOrigin::Updater, |_| RollbackOrigin::User);
+        match update.state {
+            UpdateState::Updating | UpdateState::Paused | UpdateState::Completed => None,
+            UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack => {
+                Some(update.rollback_origin.unwrap_or(inferred))
+            }
         }
     }
 }
@@ -374,6 +390,9 @@ pub struct UpdateStatus {
     /// The routes that had another port or protocol in the previous revision, as they were then.
     #[serde(default)]
     pub moved_routes: Vec<HttpRoute>,
+    /// Set for a rollback. Read it with [`Service::rollback_origin`], since older entry formats omit it.
+    #[serde(default)]
+    pub rollback_origin: Option<RollbackOrigin>,
 }
 
 /// Separates the message of an update from the reason why it cannot finish.
@@ -446,7 +465,7 @@ pub struct RevisionKey {
     pub number: u64,
 }
 
-/// An immutable snapshot of the settings from which a service's tasks are created.
+/// An immutable snapshot of the settings from which a service's tasks are created, and the result of those tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
     pub key: RevisionKey,
@@ -464,4 +483,9 @@ pub struct Revision {
     /// The last limits on `ports`. A rollback that publishes a port again restores them.
     #[serde(default)]
     pub publish_from: Vec<PortSource>,
+    #[serde(default)]
+    pub outcome: Outcome,
+    /// Set once all tasks have completed, if the service belongs to a stack.
+    #[serde(default)]
+    pub completion: Option<Completion>,
 }

@@ -4,8 +4,8 @@
 //! manual scaling.
 
 use super::{
-    Meta, NetworkSpec, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceSpec, StackBackups,
-    StackId, WallTime,
+    Meta, NetworkSpec, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceId, ServiceSpec,
+    StackBackups, StackId, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,6 +26,9 @@ pub struct Stack {
     pub revision: u64,
     /// Earlier deploys, oldest first.
     pub history: Vec<StackRevision>,
+    /// The revision with which the current deploy left each of its services. Empty if an older entry format stored it.
+    #[serde(default)]
+    pub deployed: BTreeMap<ServiceId, u64>,
 }
 
 /// One deploy of a stack, kept so that a rollback can repeat it.

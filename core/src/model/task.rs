@@ -7,37 +7,9 @@
 
 use super::{
     Attachment, GenericResources, Meta, NodeId, RevisionKey, ServiceId, StopOptions, TaskId, Timestamp, Wait,
-    WaitCode, WallTime,
+    WaitCause, WaitCode, WallTime,
 };
 use serde::{Deserialize, Serialize};
-
-/// Error prefixes of a task that failed its health check, and of one killed for running out of memory.
-/// Workers write them, and `events` matches on them.
-pub const UNHEALTHY: &str = "unhealthy";
-pub const OUT_OF_MEMORY: &str = "out of memory";
-
-/// Status message of a running standalone container that passes its health check. If it fails the check, the
-/// message is `UNHEALTHY`.
-pub const HEALTHY: &str = "healthy";
-
-/// Prefix of the error of a task whose container did not survive a reboot or `shoald down`.
-pub const CONTAINER_LOST: &str = "its container is gone";
-
-/// The message of a task that exited within its grace period while its node shut down.
-pub const STOPPED_WITH_NODE: &str = "stopped because its node was shut down";
-
-/// Status message of a standalone container's task that exited after a user sent it a terminating signal. The
-/// restart policy does not apply to it.
-pub const KILLED_BY_USER: &str = "ended by a user's signal";
-
-/// Wait detail of a task that cannot be stopped because its node is down.
-pub const NODE_DOWN: &str = "its node is down";
-
-/// Wait detail of a task whose node cannot confirm the stop because of its disk.
-pub const NODE_DISK_BROKEN: &str = "its node cannot write to its disk";
-
-/// Ends the wait detail of a task that shares the namespaces of a service without replicas.
-pub(crate) const SCALED_TO_ZERO: &str = "; that service is scaled to zero";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
@@ -85,11 +57,16 @@ impl Task {
 
     /// Returns whether the task has nothing to do, because the service whose namespaces it shares is scaled to zero.
     pub fn is_dormant(&self) -> bool {
-        let wait = self
-            .wait
-            .as_ref()
-            .filter(|wait| wait.code == WaitCode::Dependency);
-        self.status.state == TaskState::New && wait.is_some_and(|wait| wait.detail.ends_with(SCALED_TO_ZERO))
+        self.status.state == TaskState::New && self.wait_cause() == Some(WaitCause::ScaledToZero)
+    }
+
+    /// Returns whether the task was abandoned because its node is lost. Its end is not reported until the node returns.
+    pub fn is_abandoned(&self) -> bool {
+        self.desired > DesiredState::Running && self.wait_cause() == Some(WaitCause::NodeLost)
+    }
+
+    fn wait_cause(&self) -> Option<WaitCause> {
+        self.wait.as_ref()?.cause()
     }
 
     /// Returns whether the task's process runs, its `post_start` hooks are done, and it has not been healthy yet.
@@ -192,6 +169,35 @@ pub struct TaskStatus {
     pub wall: WallTime,
     /// When the task was first seen running. Set by the managers.
     pub started: Option<Timestamp>,
+    /// Read it with [`Self::reason`], since older workers and entry formats omit it.
+    #[serde(default)]
+    pub reason: Option<TaskReason>,
+}
+
+impl TaskStatus {
+    /// Returns whether the task ever had a process. A short-lived one may exit before it is reported as running,
+    /// leaving only its pid.
+    pub fn has_run(&self) -> bool {
+        self.pid.is_some() || self.started.is_some() || self.state == TaskState::Running
+    }
+}
+
+/// A reason for a task's state on which the managers act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskReason {
+    /// The container did not survive a reboot or `shoald down`.
+    ContainerLost,
+    /// The task exited within its grace period while its node shut down.
+    NodeShutdown,
+    /// A user has sent a terminating signal to a standalone container. The restart policy does not apply.
+    KilledByUser,
+    OutOfMemory,
+    /// The task is stopping, or has stopped, because it failed its health check.
+    Unhealthy,
+    /// A running standalone container passes its health check.
+    CheckPassing,
+    /// A standalone container fails its health check, and keeps running.
+    CheckFailing,
 }
 
 /// How far a task has come; ordered.

@@ -13,6 +13,18 @@ pub struct Wait {
     pub since: Timestamp,
     /// Specifics, such as the rejected nodes, the image or the deadline.
     pub detail: String,
+    /// Read it with [`Self::cause`], since older entry formats omit it.
+    #[serde(default)]
+    pub cause: Option<WaitCause>,
+}
+
+/// A circumstance that keeps a wait from ending by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WaitCause {
+    /// The task's node is down, or cannot write to its disk.
+    NodeLost,
+    /// The service whose namespaces the task shares has no replicas.
+    ScaledToZero,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -5,6 +5,7 @@
 //! `Service.awaits_dependencies` once all are met. Until then the service's tasks stay in the desired state
 //! `ready`.
 
+pub(crate) mod completion;
 pub(crate) mod recovery;
 
 use crate::{
@@ -134,14 +135,14 @@ pub(crate) fn may_be_removed(view: &StoreView, removal: &Removal, now: Timestamp
 /// Returns whether a change of a task can affect the services that depend on the task's service. `old` is
 /// `None` on creation, `new` on deletion.
 pub(crate) fn affects_dependents(old: Option<&Task>, new: Option<&Task>) -> bool {
-    let has_started = |task: &Task| task.status.state >= TaskState::Running || task.awaits_health();
+    let is_past_start = |task: &Task| task.status.state >= TaskState::Running || task.awaits_health();
     match (old, new) {
         (_, None) => true,
-        (None, Some(new)) => has_started(new),
+        (None, Some(new)) => is_past_start(new),
         (Some(old), Some(new)) => {
             let has_advanced =
                 old.status.state != new.status.state || old.awaits_health() != new.awaits_health();
-            (has_started(new) && has_advanced) || is_live(old) != is_live(new)
+            (is_past_start(new) && has_advanced) || is_live(old) != is_live(new)
         }
     }
 }
@@ -154,7 +155,7 @@ fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool 
         _ if other.spec.mode.replicas() == Some(0) => true,
         // A deploy does not run a scheduled job, so a run of any revision counts.
         _ if has_completed_run(other) => true,
-        StartCondition::Started => current.any(has_run),
+        StartCondition::Started => current.any(has_started),
         // A job's task may complete before it is ever reported as running.
         StartCondition::Healthy => current.any(|task| {
             let state = task.status.state;
@@ -217,8 +218,9 @@ fn describe_wait(view: &StoreView, other: &Service, condition: StartCondition) -
     }
 }
 
-/// Returns whether the task's process has started, whatever its health. A short one may complete before it is reported as running.
-fn has_run(task: &Task) -> bool {
+/// Returns whether the task meets the condition `started`, whatever its health. Unlike `TaskStatus::has_run`, this excludes a
+/// task whose `post_start` hooks still run, and one that failed before it was reported as running.
+fn has_started(task: &Task) -> bool {
     task.status.started.is_some()
         || task.awaits_health()
         || matches!(task.status.state, TaskState::Running | TaskState::Complete)

@@ -6,8 +6,8 @@
 
 use crate::{
     model::{
-        Attachment, IdGen, Network, NetworkId, Node, ResolvedNetworkUse, Service, Task, TaskId, Timestamp,
-        WallTime,
+        Attachment, IdGen, Network, NetworkId, Node, ResolvedNetworkUse, Revision, Service, Task, TaskId,
+        Timestamp, WallTime,
     },
     plan::allocator::{
         AddressAllocator, AddressesExhausted, GROWTH_RETRY_INTERVAL, PendingServices, RequestedPorts,
@@ -159,6 +159,10 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn put_service(&mut self, service: Service) {
         self.put(service.into());
+    }
+
+    pub(crate) fn put_revision(&mut self, revision: Revision) {
+        self.put(revision.into());
     }
 
     /// Deletes a service and quarantines its addresses. Its tasks remain until they are stopped and reaped.

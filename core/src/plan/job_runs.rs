@@ -26,9 +26,6 @@ const RUNS_KEPT: usize = 5;
 /// Timers use cluster time. The wall clock is read at least this often, in case it has jumped.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The start of a replaced run's message.
-pub(crate) const REPLACED_BY: &str = "replaced by run";
-
 /// A run may be this late regardless of `catch_up`, so that an election loses none.
 const MIN_CATCH_UP: Duration = Duration::from_secs(30);
 
@@ -98,7 +95,7 @@ impl JobStatus {
     /// Starts a run, which replaces an active one.
     pub(crate) fn start_run(&mut self, due: Option<WallTime>, now: Timestamp, wall: WallTime) {
         let number = self.last_number() + 1;
-        self.end_run(RunState::Stopped, &format!("{REPLACED_BY} {number}"), wall);
+        self.end_run(RunState::Stopped, &format!("replaced by run {number}"), wall);
         self.runs.push(JobRun {
             number,
             due,

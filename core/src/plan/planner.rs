@@ -26,7 +26,7 @@ use crate::{
         liveness::{GRACE_PERIODS, Liveness, heartbeat_period},
         node_health::NodeHealth,
         orchestrator::{census::Census, drain, job, replicated, slot, slot::SlotState, standalone},
-        reaper, rebalancer,
+        outcome, reaper, rebalancer,
         scheduler::Scheduler,
         updater,
     },
@@ -275,6 +275,9 @@ impl Planner {
             return draft.view().nodes().count()
                 + self.run_batch(draft, &service, batch, Self::reconcile_rebalance);
         }
+        if let Some(service) = self.dirty.backlog.pop_ready(&mut self.dirty.outcomes) {
+            return self.run_batch(draft, &service, batch, Self::reconcile_outcome);
+        }
         usize::from(self.dirty.backlog.resume())
     }
 
@@ -308,6 +311,10 @@ impl Planner {
         let retry_at = match draft.view().service(id).cloned() {
             None => reaper::remove_slot(draft, id, slot),
             Some(service) => {
+                match outcome::observe_slot(draft, &service, slot) {
+                    Some(at) if at > draft.now => self.dirty.wake_at(at, Timer::Outcome(id.clone())),
+                    due => self.dirty.outcomes.extend(due.map(|_| id.clone())),
+                }
                 let outcome = slot::reconcile(draft, &service, slot, self.dirty.awaiting.detail(id));
                 let census = self.dirty.censuses.entry(id.clone()).or_default();
                 census.record(draft.view(), &service, slot);
@@ -449,6 +456,18 @@ impl Planner {
         let next = draft.view().service(id).cloned();
         if let Some(next) = next.filter(|next| phase(next) != phase(service)) {
             self.dirty.mark_service(&next);
+        }
+    }
+
+    fn reconcile_outcome(
+        &mut self,
+        draft: &mut Draft<'_>,
+        service: &Service,
+        census: &Census,
+        _batch: usize,
+    ) {
+        if let Some(at) = outcome::reconcile(draft, service, &census.job) {
+            self.dirty.wake_at(at, Timer::Outcome(service.id.clone()));
         }
     }
 

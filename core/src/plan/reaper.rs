@@ -6,9 +6,9 @@
 
 use crate::{
     model::{
-        DesiredState, Mode, NODE_DISK_BROKEN, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END,
-        RestartCondition, RevisionKey, Service, ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
-        containers,
+        DesiredState, Mode, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, RevisionKey, Service,
+        ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
+        reason_texts::{NODE_DISK_BROKEN, NODE_DOWN},
     },
     plan::{
         draft::Draft,
@@ -94,7 +94,7 @@ pub(crate) fn should_auto_remove(view: &StoreView, service: &Service) -> bool {
         let tasks = || view.tasks_of_service(&service.id);
         // Keep a standalone container that failed to start, so that its client can read the error and then
         // remove it. Earlier tasks may only have prepared its files.
-        let has_run = |task: &Task| service.spec.own.is_none() || containers::has_run(&task.status);
+        let has_run = |task: &Task| service.spec.own.is_none() || task.status.has_run();
         let newest = tasks().max_by_key(|task| task.sequence);
         newest.is_some_and(|task| has_run(task)) && tasks().all(|task| task.status.state.is_terminal())
     }
@@ -113,6 +113,9 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     // Keep the rollback targets.
     let previous = service.and_then(|service| service.previous_revision);
     let of_previous_spec = service.and_then(|service| Some(service.previous_spec.as_ref()?.revision));
+    // The outcome of the stack's deploy is that of its revisions.
+    let stack = service.and_then(|service| view.stack(service.stack.as_ref()?));
+    let deployed = stack.and_then(|stack| stack.deployed.get(id)).copied();
     let key = |number: &u64| RevisionKey {
         service: id.clone(),
         number: *number,
@@ -120,7 +123,7 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     let unreferenced: Vec<u64> = numbers
         .into_iter()
         .filter(|number| !view.has_tasks_of_revision(&key(number)))
-        .filter(|number| ![current, previous, of_previous_spec].contains(&Some(*number)))
+        .filter(|number| ![current, previous, of_previous_spec, deployed].contains(&Some(*number)))
         .collect();
     for number in unreferenced
         .iter()
@@ -181,7 +184,7 @@ fn orphan_if_lost(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
     let due = match task_node(draft.view(), task) {
         TaskNode::Up(node) => {
             if crate::plan::node_health::is_abandoned(draft.view(), node, task) {
-                let wait = Some(waiting::wait(
+                let wait = Some(waiting::for_lost_node(
                     task,
                     WaitCode::Stopping,
                     NODE_DISK_BROKEN,
@@ -200,7 +203,12 @@ fn orphan_if_lost(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
     if due > draft.now {
         // Record that the node is down, so that clients waiting for the task to stop can see why it does not.
         let mut next = task.clone();
-        next.wait = Some(waiting::wait(task, WaitCode::Stopping, NODE_DOWN, draft.now));
+        next.wait = Some(waiting::for_lost_node(
+            task,
+            WaitCode::Stopping,
+            NODE_DOWN,
+            draft.now,
+        ));
         draft.put_task(next);
         return Some(due);
     }

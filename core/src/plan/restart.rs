@@ -3,10 +3,7 @@
 //! These are pure functions of the task and its policy. The restart history is stored in the task, so a new
 //! leader decides the same way. Called by the slot orchestrator.
 
-use crate::model::{
-    CONTAINER_LOST, KILLED_BY_USER, RestartCondition, RestartHistory, RestartPolicy, STOPPED_WITH_NODE, Task,
-    TaskState, Timestamp,
-};
+use crate::model::{RestartCondition, RestartHistory, RestartPolicy, Task, TaskReason, TaskState, Timestamp};
 use std::time::Duration;
 
 /// Initial backoff if the policy sets no delay. It doubles with each consecutive restart.
@@ -79,7 +76,7 @@ pub fn is_final(policy: &RestartPolicy, task: &Task) -> bool {
         RestartCondition::OnFailure => task.status.state == TaskState::Complete,
         RestartCondition::Any => false,
     };
-    done || task.status.message == KILLED_BY_USER
+    done || task.status.reason() == Some(TaskReason::KilledByUser)
         || (ended_by_itself(task) && !was_lost(task) && exhausted(policy, task))
 }
 
@@ -93,9 +90,9 @@ pub fn ended_by_itself(task: &Task) -> bool {
 
 /// Returns whether the task ended because its node was restarted. That does not count as a failed attempt.
 pub fn was_lost(task: &Task) -> bool {
-    let error = task.status.error.as_deref();
-    (task.status.state == TaskState::Failed && error.is_some_and(|error| error.starts_with(CONTAINER_LOST)))
-        || (task.status.state == TaskState::Shutdown && task.status.message == STOPPED_WITH_NODE)
+    let reason = task.status.reason();
+    task.status.state.is_terminal()
+        && matches!(reason, Some(TaskReason::ContainerLost | TaskReason::NodeShutdown))
 }
 
 fn exhausted(policy: &RestartPolicy, task: &Task) -> bool {

@@ -5,15 +5,8 @@
 //! kept, and the others are quarantined.
 
 use crate::{
-    model::{
-        FailureAction, PayloadKey, RestartCondition, Revision, RevisionKey, Service, Task, TaskState,
-        UpdateState, UpdateStatus,
-    },
-    plan::{
-        dependencies,
-        orchestrator::tasks::{has_unschedulable_node, is_live},
-        restart,
-    },
+    model::{PayloadKey, Revision, RevisionKey, Service, UpdateStatus},
+    plan::outcome,
     request::{
         endpoint::{AllocationContext, build_resolved},
         rejection::{Rejection, RejectionCode},
@@ -27,73 +20,11 @@ use std::collections::BTreeSet;
 /// successfully, and otherwise the previous rollback target, if there is one.
 pub(crate) fn last_good(view: &StoreView, service: &Service) -> u64 {
     match service.previous_revision {
-        Some(previous) if service.unpromoted_canary().is_some() || !has_run(view, service) => previous,
+        Some(previous) if service.unpromoted_canary().is_some() || !outcome::has_run(view, service) => {
+            previous
+        }
         Some(_) | None => service.revision,
     }
-}
-
-/// Returns whether the service's current revision has run successfully. A revision without tasks counts as
-/// successful.
-pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
-    let tasks = || view.tasks_of_service(&service.id);
-    // Ignore a scheduled job's task until it starts or fails. A deploy succeeds without waiting for it.
-    let is_counted = |task: &Task| {
-        !service.is_scheduled()
-            || task.status.started.is_some()
-            || (restart::ended_by_itself(task) && !restart::was_lost(task))
-    };
-    let mut current = tasks()
-        .filter(|task| task.revision == service.revision && is_counted(task))
-        .peekable();
-    if current.peek().is_some() && dependencies::is_awaited(view, service) {
-        return dependencies::is_complete(view, service);
-    }
-    let any_ran = current.peek().is_none() || current.any(|task| ran_well(view, service, task));
-    let config = &service.spec.update;
-    match service.update.as_ref().map(|update| update.state) {
-        None => any_ran,
-        Some(UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack) => true,
-        Some(UpdateState::Completed) => {
-            let stops_on_failure =
-                config.failure_action != FailureAction::Continue && config.max_failure_ratio_permille < 1000;
-            stops_on_failure || any_ran
-        }
-        Some(UpdateState::Updating | UpdateState::Paused) => {
-            // Ignore tasks that have no usable node: they do not show that the revision is broken.
-            let mut placed = tasks()
-                .filter(|task| is_live(task) && !task.is_unassigned() && !has_unschedulable_node(view, task));
-            any_ran && placed.all(|task| task.revision == service.revision && ran_well(view, service, task))
-        }
-    }
-}
-
-/// Returns whether the service reached its current revision by a rollback.
-pub(crate) fn was_rolled_back(service: &Service) -> bool {
-    let state = service.update.as_ref().map(|update| update.state);
-    matches!(
-        state,
-        Some(UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack)
-    )
-}
-
-/// Returns whether the task counts as a success: it outlived the monitor period, completed as intended, or
-/// started and has neither failed nor been restarted.
-fn ran_well(view: &StoreView, service: &Service, task: &Task) -> bool {
-    let status = &task.status;
-    let may_end = service.spec.mode.is_job() || service.spec.task.restart.condition != RestartCondition::Any;
-    if status.state == TaskState::Complete && may_end {
-        return true;
-    }
-    let Some(started) = status.started else {
-        return false;
-    };
-    let end = if status.state.is_terminal() {
-        status.at
-    } else {
-        view.now()
-    };
-    let has_failed = restart::ended_by_itself(task) && !restart::was_lost(task);
-    end.since(started) > service.spec.update.monitor || (!has_failed && task.restarts.count == 0)
 }
 
 /// Returns a revision that is in use and has the same contents as `wanted`. Using its number keeps its tasks.

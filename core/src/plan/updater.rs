@@ -11,8 +11,8 @@ pub(crate) use progress::UpdateProgress;
 
 use crate::{
     model::{
-        Availability, DesiredState, FailureAction, Service, Slot, TaskId, TaskState, Timestamp, UpdateConfig,
-        UpdateOrder, UpdateState, UpdateStatus,
+        Availability, DesiredState, FailureAction, Outcome, RollbackOrigin, Service, Slot, TaskId, TaskState,
+        Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
     },
     plan::{
         canary, dependencies,
@@ -22,7 +22,7 @@ use crate::{
             slot::{current_task, has_failed, is_desired, is_updating},
             tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
         },
-        rollback,
+        outcome, rollback,
     },
     request::second_writers,
     store::StoreView,
@@ -200,6 +200,7 @@ fn failure(
 
 /// Applies the update's failure action.
 fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, reason: &str) {
+    outcome::record(draft, service, Outcome::Failed);
     if is_rolling_back(service) {
         let message = format!("rollback paused {reason}");
         return finish(draft, service, UpdateState::RollbackPaused, message);
@@ -241,6 +242,7 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
         monitor_until: None,
         canary: None,
         moved_routes: Vec::new(),
+        rollback_origin: Some(RollbackOrigin::Updater),
     };
     let mut next = rollback::restore(&mut draft.allocation(), service, status)
         .map_err(|rejection| rejection.to_string())?;

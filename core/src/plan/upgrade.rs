@@ -28,16 +28,7 @@ pub fn is_pending(view: &StoreView) -> bool {
 
 /// Returns the nodes that last ran an older release.
 pub fn outdated_nodes(view: &StoreView) -> impl Iterator<Item = &Node> {
-    let is_outdated = |node: &&Node| {
-        node.description
-            .as_ref()
-            .is_some_and(|it| it.model_version < ENTRY_VERSION)
-            || node
-                .manager
-                .as_ref()
-                .is_some_and(|it| it.entry_version < ENTRY_VERSION)
-    };
-    view.nodes().map(AsRef::as_ref).filter(is_outdated)
+    nodes_older_than(view, ENTRY_VERSION)
 }
 
 /// Returns when a pending upgrade is finalised without a request, or `None` while a node runs an older release or
@@ -121,7 +112,7 @@ pub(crate) fn check_manager(view: &StoreView, node: &Node, supported: u32) -> Re
 /// Describes a restriction of the service's clients that the nodes of an older release do not enforce.
 pub(crate) fn unenforced_limit(view: &StoreView, spec: &ServiceSpec) -> Option<String> {
     let option = spec.routing.newest_restriction()?;
-    let nodes = list_names(outdated_nodes(view).map(Node::name));
+    let nodes = list_names(nodes_older_than(view, format::SITES).map(Node::name));
     (!nodes.is_empty())
         .then(|| format!("these nodes run an older version of Shoal, which ignores {option}: {nodes}"))
 }
@@ -166,6 +157,18 @@ pub(crate) fn stamp(
             .engine_labels
             .insert(SINCE_LABEL.to_owned(), since.0.to_string());
     }
+}
+
+/// Returns the nodes whose release does not support this format.
+fn nodes_older_than(view: &StoreView, version: u32) -> impl Iterator<Item = &Node> {
+    view.nodes().map(AsRef::as_ref).filter(move |node: &&Node| {
+        let worker = node
+            .description
+            .iter()
+            .map(|description| description.model_version);
+        let manager = node.manager.iter().map(|manager| manager.entry_version);
+        worker.chain(manager).any(|supported| supported < version)
+    })
 }
 
 /// Returns the managers that have stopped reporting. They may have gone back to the last release since.

@@ -3,7 +3,7 @@
 //! All code that writes a task uses this module, so a waiting task always has a reason code and a start time,
 //! and any other task has none. The scheduler chooses its own codes.
 
-use crate::model::{DesiredState, Task, TaskState, Timestamp, Wait, WaitCode};
+use crate::model::{DesiredState, Task, TaskState, Timestamp, Wait, WaitCause, WaitCode};
 
 /// Creates a wait. It keeps the start time of the task's current wait if the code is the same.
 pub fn wait(task: &Task, code: WaitCode, detail: impl Into<String>, now: Timestamp) -> Wait {
@@ -16,6 +16,15 @@ pub fn wait(task: &Task, code: WaitCode, detail: impl Into<String>, now: Timesta
         code,
         since,
         detail: detail.into(),
+        cause: None,
+    }
+}
+
+/// Creates the wait of a task whose node cannot report its end.
+pub(crate) fn for_lost_node(task: &Task, code: WaitCode, detail: &str, now: Timestamp) -> Wait {
+    Wait {
+        cause: Some(WaitCause::NodeLost),
+        ..wait(task, code, detail, now)
     }
 }
 
@@ -29,7 +38,8 @@ pub fn after_report(task: &Task, reported: Option<&Wait>, now: Timestamp) -> Opt
         return task.wait.clone();
     }
     if task.desired >= DesiredState::Shutdown {
-        return Some(wait(task, WaitCode::Stopping, stopping_detail(task), now));
+        let current = task.wait.clone().filter(|wait| wait.code == WaitCode::Stopping);
+        return current.or_else(|| Some(wait(task, WaitCode::Stopping, "", now)));
     }
     if let Some(reported) = reported {
         return Some(wait(task, reported.code, reported.detail.clone(), now));
@@ -66,11 +76,4 @@ fn held(task: &Task, now: Timestamp) -> Option<Wait> {
         _ => WaitCode::OldTaskStopping,
     };
     Some(wait(task, code, "", now))
-}
-
-fn stopping_detail(task: &Task) -> String {
-    task.wait
-        .as_ref()
-        .filter(|old| old.code == WaitCode::Stopping)
-        .map_or_else(String::new, |old| old.detail.clone())
 }

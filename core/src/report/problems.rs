@@ -164,11 +164,6 @@ pub fn retain_visible(problems: &mut Vec<Problem>, view: &StoreView, user: &str,
     });
 }
 
-/// Returns whether a node only reports that a peer is far away, which nobody can repair.
-pub fn is_distance(report: &str) -> bool {
-    report.starts_with("the round-trip time to ")
-}
-
 impl Problem {
     /// Returns the subject and kind, which stay the same while the problem lasts.
     pub fn title(&self) -> String {

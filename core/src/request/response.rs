@@ -58,6 +58,8 @@ pub struct StackNetworkChange {
 pub struct StackSettingChange {
     /// For example `backup policy of volume shop_db` or `secret shop_key`.
     pub subject: String,
+    /// The volume, if the subject is its mirror.
+    pub mirror: Option<String>,
     pub action: StackAction,
     pub details: Vec<String>,
 }

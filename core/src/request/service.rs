@@ -9,8 +9,9 @@ use super::{
 };
 use crate::{
     model::{
-        CanaryStatus, ContainerIdFormat, Meta, Mode, NodeId, PayloadKey, Revision, RevisionKey, STACK_LABEL,
-        Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateState, UpdateStatus, Version,
+        CanaryStatus, ContainerIdFormat, Meta, Mode, NodeId, Outcome, PayloadKey, Revision, RevisionKey,
+        RollbackOrigin, STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateState,
+        UpdateStatus, Version,
     },
     plan::rollback,
     request::{
@@ -450,6 +451,8 @@ fn revision(service: &Service) -> Revision {
         payloads: service.payloads.clone(),
         docker_spec: service.spec.docker_spec.clone(),
         publish_from: service.spec.routing.publish_from.clone(),
+        outcome: Outcome::Unproven,
+        completion: None,
     }
 }
 
@@ -467,6 +470,7 @@ pub(super) fn resumed_status(service: &Service, tx: &Transaction<'_>) -> Option<
         }),
         UpdateState::RollbackPaused => Some(UpdateStatus {
             moved_routes: update.moved_routes.clone(),
+            rollback_origin: service.rollback_origin(),
             ..rolling_back_status(service.revision, tx)
         }),
         UpdateState::Updating
@@ -497,6 +501,7 @@ fn updating_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
         monitor_until: None,
         canary: None,
         moved_routes: Vec::new(),
+        rollback_origin: None,
     }
 }
 
@@ -504,6 +509,7 @@ pub(super) fn rolling_back_status(revision: u64, tx: &Transaction<'_>) -> Update
     UpdateStatus {
         state: UpdateState::RollingBack,
         message: "requested by a user".to_owned(),
+        rollback_origin: Some(RollbackOrigin::User),
         ..updating_status(revision, tx)
     }
 }

@@ -20,10 +20,13 @@ use super::{
 use crate::{
     data::volumes::policy,
     model::{
-        Labels, Meta, Network, NetworkSpec, Payload, STACK_LABEL, Service, ServiceSpec, Stack, StackId,
-        StackNetwork, StackPayload, StackSpec, TaskSpec,
+        Labels, Meta, Network, NetworkSpec, Payload, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack,
+        StackId, StackNetwork, StackPayload, StackSpec, TaskSpec,
     },
-    plan::{dependencies, rollback},
+    plan::{
+        dependencies::{self, completion},
+        rollback,
+    },
     report::differences,
     request::{
         rejection::{Rejection, RejectionCode},
@@ -107,6 +110,7 @@ fn apply(
         findings.extend(specs::findings(service));
         deploy.service(tx, name, service)?;
     }
+    deploy.repeat_migrations(tx)?;
     deploy.restart_dependents(tx)?;
     for service in undeclared {
         deploy.report_undeclared(&service, prune);
@@ -124,6 +128,7 @@ fn apply(
         let replaced = old.as_ref().filter(|_| tx.version >= format::STACK_HISTORY);
         let history = replaced.map(|old| stack_history::after_deploy((tx.base(), old), (&tx.view, &stored)));
         tx.put(Stack {
+            deployed: current_revisions(&tx.view, &stored),
             id: id.clone(),
             meta: old.as_ref().map_or_else(Meta::default, |stack| stack.meta),
             revision: old.as_ref().map_or(0, |stack| stack.revision) + 1,
@@ -227,6 +232,7 @@ pub(super) fn from_label(tx: &mut Transaction<'_>, name: &str, labels: &Labels) 
         spec,
         revision: 1,
         history: Vec::new(),
+        deployed: BTreeMap::new(),
     };
     tx.put(stack.clone());
     Some(stack)
@@ -248,6 +254,17 @@ fn reserve(tx: &mut Transaction<'_>, spec: &StackSpec) {
     }
     let ports = spec.services.values().flat_map(|service| &service.ports);
     tx.requested_ports = ports.map(|port| (port.protocol, port.published)).collect();
+}
+
+/// Returns the revision of each service in the spec.
+fn current_revisions(view: &StoreView, spec: &StackSpec) -> BTreeMap<ServiceId, u64> {
+    let services = spec
+        .services
+        .values()
+        .filter_map(|spec| view.service_by_name(&spec.name));
+    services
+        .map(|service| (service.id.clone(), service.revision))
+        .collect()
 }
 
 /// Clears payload contents, so that the stored stack holds no secrets.
@@ -496,12 +513,12 @@ impl Deploy<'_> {
         };
         match (deployed.mode.replicas(), current.spec.mode.replicas()) {
             // A rollback leaves a completed service as it is.
-            _ if one_offs::has_completed(view, current) => Vec::new(),
+            _ if completion::has_completed(view, current) => Vec::new(),
             (Some(was), Some(is)) if was != is && current.spec.automation.autoscale.is_none() => {
                 vec![format!("replicas: scaled by hand from {was} to {is}")]
             }
             _ if deployed.task.container.image != current.spec.task.container.image => {
-                let how = match rollback::was_rolled_back(current) {
+                let how = match current.rollback_origin().is_some() {
                     true => "rolled back",
                     false => "changed by hand",
                 };

@@ -12,7 +12,7 @@ pub use specs::required;
 pub use statuses::reduce;
 
 /// The format in which an upgraded cluster stays until it is finalised: that of the last release. See `upgrade`.
-pub const PREVIOUS_RELEASE: u32 = 17;
+pub const PREVIOUS_RELEASE: u32 = 18;
 
 /// A request's outcome is stored with its time.
 pub(crate) const TIMED_REQUESTS: u32 = 3;
@@ -61,3 +61,8 @@ pub const TRUST: u32 = 18;
 
 /// Node conditions and alerts.
 pub(crate) const HEALTH: u32 = 18;
+
+/// The outcomes of revisions, the revisions that a stack's deploy has created, and who began a rollback.
+pub const OUTCOMES: u32 = 19;
+/// The reasons of task statuses, waits and node problems. `model::reason_texts` finds them in an older format.
+pub(crate) const TYPED_REASONS: u32 = 19;

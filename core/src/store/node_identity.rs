@@ -93,6 +93,7 @@ fn name_taken(hostname: &str, holder: &NodeId) -> NodeProblem {
     NodeProblem {
         what: format!("this machine's host name {hostname:?} belongs to node {holder}"),
         remedy: "give this machine a unique host name".to_owned(),
+        kind: None,
     }
 }
 
@@ -100,5 +101,6 @@ fn address_taken(address: &str, holder: &NodeId) -> NodeProblem {
     NodeProblem {
         what: format!("the advertised address {address} belongs to node {holder}"),
         remedy: "advertise an address of this machine's own (`advertise` in shoald.toml)".to_owned(),
+        kind: None,
     }
 }

@@ -344,6 +344,7 @@ mod tests {
                 at: Timestamp::ZERO,
                 wall: WallTime(0),
                 started: None,
+                reason: None,
             },
             not_before: None,
             network_container: None,

@@ -3,12 +3,14 @@
 //! A stack revision refers to versions of secrets and configs but holds no content. Only service revisions
 //! keep those versions from being deleted, so the stack history never retains a removed secret.
 
+mod inference;
+
 use crate::{
     model::{
-        PayloadContent, PayloadKey, PayloadSpec, Service, Stack, StackPayload, StackRevision, StackSpec,
-        TaskSpec,
+        Outcome, PayloadContent, PayloadKey, PayloadSpec, RevisionKey, Service, ServiceSpec, Stack,
+        StackPayload, StackRevision, StackSpec,
     },
-    plan::rollback,
+    plan::outcome,
     request::rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
@@ -34,15 +36,8 @@ pub fn revisions(view: &StoreView, stack: &Stack) -> Vec<StackRevision> {
 
 /// Returns the revision that the stack's last deploy gave a service, which may have been rolled back since.
 pub fn deployed_revision(view: &StoreView, stack: &Stack, service: &Service) -> u64 {
-    let key = service.spec.name.strip_prefix(&format!("{}_", stack.spec.name));
-    let deployed = key.and_then(|key| stack.spec.services.get(key));
-    let is_undone = deployed
-        .is_some_and(|spec| was_rolled_back(service, &spec.task, &payload_versions(view, &stack.spec)));
-    let newest = view
-        .revisions_of_service(&service.id)
-        .map(|revision| revision.key.number)
-        .max();
-    newest.filter(|_| is_undone).unwrap_or(service.revision)
+    let stored = stack.deployed.get(&service.id).copied();
+    stored.unwrap_or_else(|| inference::deployed_revision(view, stack, service))
 }
 
 /// Returns the history of the stack `old` after `new` is deployed.
@@ -67,41 +62,36 @@ pub(crate) fn after_deploy(
     history
 }
 
-/// Returns whether the stack's last deploy failed: one of its services has not run successfully, or was
-/// rolled back.
+/// Returns whether the stack's last deploy failed: a revision that it gave to a service has not run, or was rolled back.
+/// Later changes to the service do not count against the deploy.
 fn has_failed(view: &StoreView, stack: &Stack) -> bool {
-    let deployed_payloads = payload_versions(view, &stack.spec);
-    stack.spec.services.iter().any(|(name, spec)| {
-        view.service_by_name(&spec.name).is_some_and(|service| {
-            let has_run = rollback::has_run(view, service) || ran_in_earlier_deploy(stack, name, service);
-            !has_run || was_rolled_back(service, &spec.task, &deployed_payloads)
-        })
+    if stack.deployed.is_empty() {
+        return inference::has_failed(view, stack);
+    }
+    stack.spec.services.values().any(|spec| {
+        let service = view.service_by_name(&spec.name);
+        let deployed = service.and_then(|service| Some((service, *stack.deployed.get(&service.id)?)));
+        deployed.is_some_and(|(service, number)| !has_succeeded(view, spec, service, number))
     })
 }
 
-/// Returns whether the service was never updated, and a successful deploy had the same spec for it.
-///
-/// Such a service has no update status that records its success. Its tasks may not show it either, because scaling
-/// and the task history limit delete them.
-fn ran_in_earlier_deploy(stack: &Stack, name: &str, service: &Service) -> bool {
-    let spec = stack.spec.services.get(name);
-    let mut successful = stack.history.iter().filter(|revision| !revision.failed);
-    service.revision == 1
-        && service.update.is_none()
-        && successful.any(|revision| revision.spec.services.get(name) == spec)
-}
-
-fn was_rolled_back(service: &Service, deployed: &TaskSpec, payloads: &[PayloadKey]) -> bool {
-    let is_older = |used: &PayloadKey| {
-        payloads
-            .iter()
-            .any(|key| key.payload == used.payload && key != used)
+/// Returns whether the deploy of `spec`, which left the service at revision `number`, has succeeded.
+fn has_succeeded(view: &StoreView, spec: &ServiceSpec, service: &Service, number: u64) -> bool {
+    if service.revision == number {
+        return outcome::has_run(view, service);
+    }
+    let key = RevisionKey {
+        service: service.id.clone(),
+        number,
     };
-    let current = TaskSpec {
-        force_update: deployed.force_update,
-        ..service.spec.task.clone()
-    };
-    rollback::was_rolled_back(service) && (current != *deployed || service.payloads.iter().any(is_older))
+    let is_undone = service.rollback_origin().is_some() && service.revision < number;
+    let starts_no_task = spec.mode.replicas() == Some(0) || spec.automation.schedule.is_some();
+    let expected =
+        |outcome: Outcome| outcome == Outcome::Good || (outcome == Outcome::Unproven && starts_no_task);
+    !is_undone
+        && view
+            .revision(&key)
+            .is_some_and(|revision| expected(revision.outcome))
 }
 
 /// Returns the spec of revision `to`, or of the last one that did not fail, with the contents of its secrets

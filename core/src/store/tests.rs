@@ -128,6 +128,7 @@ fn task(n: usize, flavour: usize) -> Task {
             at: Timestamp::ZERO,
             wall: WallTime(0),
             started: None,
+            reason: None,
         },
         not_before: None,
         network_container: None,
@@ -178,6 +179,8 @@ fn put(kind: usize, n: usize, flavour: usize) -> Change {
             payloads: Vec::new(),
             docker_spec: String::new(),
             publish_from: Vec::new(),
+            outcome: Default::default(),
+            completion: None,
         }
         .into(),
         3 => Stack {
@@ -189,6 +192,7 @@ fn put(kind: usize, n: usize, flavour: usize) -> Change {
             },
             revision: 1,
             history: Vec::new(),
+            deployed: Default::default(),
         }
         .into(),
         4 => Cluster {

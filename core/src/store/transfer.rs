@@ -7,7 +7,6 @@ use crate::{
     model::{
         ENCRYPTED, Mode, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeId, Placement, PortMode,
         REMOVE_AT_END, RestartCondition, Service, ServiceId, ServiceSpec, Task, container_id,
-        containers::has_run,
     },
     plan::orchestrator::standalone::is_up,
     request::rejection::{Rejection, RejectionCode},
@@ -42,7 +41,7 @@ impl NodeContainers {
         due.all(|container| {
             let earlier_tasks = container.spec.own.as_ref().map_or(0, |own| own.earlier_tasks);
             container.task.as_ref().is_some_and(|task| {
-                task.sequence > earlier_tasks && (has_run(&task.status) || task.status.state.is_terminal())
+                task.sequence > earlier_tasks && (task.status.has_run() || task.status.state.is_terminal())
             })
         })
     }

@@ -130,7 +130,7 @@ fn a_likely_rename_that_cannot_be_refused_gets_a_warning() {
         world.run_workers();
         let response = format!("{:?}", world.request(&request).unwrap());
         assert_eq!(
-            response.contains("`shoal service rm shop_db` now"),
+            response.contains("`shoal service rm shop_db`"),
             warns,
             "{response}"
         );
@@ -271,13 +271,13 @@ fn policies_without_effect_are_reported() {
 }
 
 #[test]
-fn a_pending_upgrade_is_named_where_it_disables_a_backup_feature() {
+fn an_older_manager_is_named_where_it_disables_a_backup_feature() {
     let pending = || {
         with_stores(
             World::of_version(
                 1,
                 &AddressPools::default(),
-                shoal_core::store::format::PREVIOUS_RELEASE,
+                shoal_core::store::format::DATA_IDENTITIES - 1,
             ),
             1,
         )
@@ -288,7 +288,7 @@ fn a_pending_upgrade_is_named_where_it_disables_a_backup_feature() {
     let warning = review(&mut pending(), with_folder());
     let rejection = pending().request(&deploy(shop(|it| policy(it).exclude = vec!["*.tmp".into()])));
     for text in [warning, rejection.unwrap_err().hint.unwrap()] {
-        assert!(text.contains("`shoal cluster finalize`"), "{text}");
+        assert!(text.contains("all managers"), "{text}");
     }
 }
 

@@ -458,6 +458,7 @@ impl Script {
                 .unwrap(),
             since: Timestamp::ZERO,
             detail: detail.to_owned(),
+            cause: None,
         });
         let node = task.node.clone().unwrap();
         self.world.send(&node, vec![report]);
@@ -473,7 +474,7 @@ impl Script {
         let reports = lost.map(|(id, state)| {
             *state = TaskState::Failed;
             let mut report = world::task_report(id.clone(), TaskState::Failed);
-            report.status.error = Some(CONTAINER_LOST.to_owned());
+            report.status.error = Some(reason_texts::CONTAINER_LOST.to_owned());
             report
         });
         let reports = reports.collect();

@@ -6,6 +6,8 @@ mod groups;
 mod health;
 #[path = "volume_operations/histories.rs"]
 mod histories;
+#[path = "volume_operations/migrations.rs"]
+mod migrations;
 
 use super::data::{add_node, create, give_volume, nodes_of, service, volume, why};
 use super::world::World;

@@ -613,6 +613,7 @@ pub(crate) fn task_report(task: TaskId, state: TaskState) -> TaskReport {
             at: Timestamp::ZERO,
             wall: WallTime(0),
             started: None,
+            reason: None,
         },
         wait: None,
     }

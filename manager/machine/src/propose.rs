@@ -206,14 +206,15 @@ impl StateMachine {
             }
             return;
         };
-        let (was_pending, at) = (upgrade::is_pending(&leading.overlay), entry.at);
+        let (version, at) = (leading.overlay.version(), entry.at);
+        let was_pending = upgrade::is_pending(&leading.overlay);
         let applied = leading.overlay.apply(index, leading.term, entry);
         // Notify the planner only of users' changes. It already knows its own.
         if let (ApplyOutcome::Applied(events), Origin::User) = (applied, origin) {
             self.planning.observe(&leading.overlay, &events);
         }
-        if was_pending && !upgrade::is_pending(&leading.overlay) {
-            // Store the parts of the nodes' reports that the old format left out.
+        if was_pending && leading.overlay.version() > version {
+            // Store the outcomes, and the parts of the nodes' reports, that the old format left out.
             self.planning.replan(&leading.overlay, at);
         }
         let early = self.config.bugs.has(Bug::AnsweredBeforeCommit);

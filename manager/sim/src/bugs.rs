@@ -71,6 +71,7 @@ planted! {
     "finalized-early" => FinalizedEarly,
     "writer-not-awaited" => WriterNotAwaited,
     "silent-task-stopped" => SilentTaskStopped,
+    "outcome-not-stored" => OutcomeNotStored,
 }
 
 impl PlantedBug {
@@ -117,6 +118,7 @@ impl PlantedBug {
             | Self::FinalizedEarly
             | Self::WriterNotAwaited
             | Self::SilentTaskStopped
+            | Self::OutcomeNotStored
             | Self::MembersForgotten => return None,
         })
     }
@@ -219,6 +221,10 @@ impl<P: Planning> BuggyPlanner<P> {
             }
         }
         plan.changes.extend(duplicates);
+        if self.has(PlantedBug::OutcomeNotStored) {
+            plan.changes
+                .retain(|change| !matches!(change, Change::Put(Object::Revision(_))));
+        }
         self.apply_reports_unchecked(view, &mut plan.changes);
     }
 }

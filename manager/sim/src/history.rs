@@ -116,6 +116,7 @@ impl History {
         let (mut slots, mut nodes) = (BTreeSet::new(), BTreeSet::new());
         for event in &new {
             check_event(event)?;
+            crate::outcomes::check_event(&self.view, event)?;
             if event.index == view.index() {
                 promises::check_event(view, event)?;
                 crate::trust::check_event(view, event)?;

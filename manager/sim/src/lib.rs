@@ -15,6 +15,7 @@ mod kinds;
 mod mirrors;
 mod network;
 mod operator;
+mod outcomes;
 mod placements;
 mod promises;
 mod rng;

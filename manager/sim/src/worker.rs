@@ -176,13 +176,6 @@ impl Worker {
     fn describe(&mut self) -> Box<NodeDescription> {
         let mut description = Box::new(self.description.clone());
         self.disk.describe(&mut description);
-        if self.is_outdated() {
-            (
-                description.data,
-                description.released_data,
-                description.conditions,
-            ) = Default::default();
-        }
         self.disk.has_changed = false;
         description
     }

@@ -299,6 +299,7 @@ mod tests {
             changes: (0..services).map(change).collect(),
             settings: vec![v1::StackSettingChange {
                 subject: "backup policy of stack shop".to_owned(),
+                mirror: None,
                 action: StackAction::Remove.into(),
                 details: Vec::new(),
             }],

@@ -197,6 +197,7 @@ async fn session_receives_assignments_and_report_acks() {
         started: None,
         at: Timestamp::ZERO,
         wall: WallTime(0),
+        reason: None,
     };
     let mut events = handle.subscribe(None).unwrap();
     feed.reports(

@@ -64,6 +64,7 @@ fn task(number: u64, desired: DesiredState, state: TaskState) -> Task {
             at: Timestamp::ZERO,
             wall: WallTime(0),
             started: None,
+            reason: None,
         },
         not_before: None,
         network_container: None,
@@ -91,6 +92,8 @@ fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
         payloads: Vec::new(),
         docker_spec: String::new(),
         publish_from: Vec::new(),
+        outcome: Default::default(),
+        completion: None,
     };
     let service = Service {
         id: ServiceId::LOWEST,

@@ -154,8 +154,8 @@ impl ClusterBackups {
         if trigger == Trigger::Schedule && history.would_supersede(&listed) {
             return Err(BackupError::EarlierCluster);
         }
-        // The last release writes generation 0. If the cluster goes back to it, a higher one would stay the newest for good.
-        let generation = match shoal_core::plan::upgrade::is_pending(&self.handle.view()) {
+        // A manager without histories writes generation 0. If it became the leader, a higher one would stay the newest for good.
+        let generation = match self.handle.view().version() < shoal_core::store::format::DATA_IDENTITIES {
             true => 0,
             false => history.next_generation(&listed, now),
         };

@@ -105,6 +105,8 @@ fn task_json(objects: &Objects, networks: &[NetworkSummary]) -> Value {
         payloads: objects.service.payloads.clone(),
         docker_spec: String::new(),
         publish_from: Vec::new(),
+        outcome: Default::default(),
+        completion: None,
     };
     // For an unassigned task, pass no template, so that the golden files also cover a missing revision.
     let template = objects

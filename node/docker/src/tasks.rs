@@ -300,6 +300,7 @@ mod tests {
                 code,
                 since: Timestamp::default(),
                 detail: "why".to_owned(),
+                cause: None,
             });
             assert_eq!(waiting.details(None, &[])["Status"]["Err"], error);
         }

@@ -100,6 +100,8 @@ pub struct Problem {
     pub description: String,
     /// The command or setting that would fix the problem.
     pub remedy: String,
+    /// Whether the only fault is that a peer is far away.
+    pub is_distance: bool,
 }
 
 /// Maximum length in bytes of a problem's description or remedy. Slightly below what the managers accept.
@@ -116,6 +118,7 @@ impl Problem {
         Self {
             description: sanitize_line(description, MAX_TEXT_LEN),
             remedy: sanitize_line(remedy, MAX_TEXT_LEN),
+            is_distance: false,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! State directories of past releases load completely: services, tasks, networks, images, volumes and containers.
 //!
 //! `tests/data/version-1.tar.gz` is from a single-node cluster at commit 390188e, `version-11.tar.gz` from commit
-//! 78e668e8, and `version-17.tar.gz`, with its backup store, from commit 1a41b9ff. The archives omit the busybox
-//! binary from their layers, blobs and cluster backups, so the test copies in this machine's.
+//! 78e668e8, `version-17.tar.gz` from commit 1a41b9ff, and `version-18.tar.gz` from commit 89141edc. The last two
+//! include their backup store. The archives omit the busybox binary from their layers, blobs and cluster backups, so the test copies in this machine's.
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, install, until};
@@ -101,12 +101,12 @@ fn third_release_state_adopts_its_volume_and_continues_its_backups() -> Result<(
     )?;
     host.start_daemon()?;
     host.wait_content("kept_store.1", "/data/log", "started\nstarted\n")?;
-    // The cluster keeps the release's format, which has no identities, until the user gives up the way back.
     let released = host.backups("kept_data")?;
     let pin = ["backup", "pin", "kept_data", "--backup", &released[0]];
-    for output in [host.shoal(&["cluster", "info"])?, host.shoal_fails(1, &pin)?] {
-        ensure!(output.contains("shoal cluster finalize"), "{output}");
-    }
+    ensure!(
+        host.shoal(&["cluster", "info"])?
+            .contains("shoal cluster finalize")
+    );
     ensure!(host.shoal(&["cluster", "finalize"])?.contains("now uses"));
     ensure!(host.shoal(&["cluster", "finalize"])?.contains("already uses"));
     ensure!(!host.shoal(&["cluster", "info"])?.contains("finalize"));
@@ -126,5 +126,31 @@ fn third_release_state_adopts_its_volume_and_continues_its_backups() -> Result<(
     ensure!(all.len() == 2 && all[..1] == released, "{all:?}");
     host.shoal(&pin)?;
     ensure!(host.shoal(&["backup", "ls", "-q", "--cluster"])?.lines().count() == 1);
+    host.finish()
+}
+
+#[test]
+fn fourth_release_state_keeps_its_format_until_outcomes_are_wanted() -> Result<()> {
+    let mut host = Host::new("upgraded", HostOptions::default())?;
+    unpack(&host, "version-18.tar.gz")?;
+    let store = host.state_dir().join("store");
+    host.run("mv", &format!("{} /var/lib/shoal-kept-store", store.display()))?;
+    host.start_daemon()?;
+    host.wait_content("kept_store.1", "/data/log", "started\nstarted\n")?;
+    host.wait_content("kept_web.1", "/run/secrets/token", "second\n")?;
+    ensure!(host.shoal(&["start", "--attach", "stopped"])? == "written\nwritten\n");
+    ensure!(host.backups("kept_data")?.len() == 1);
+    let format = || host.shoal(&["cluster", "info", "--format={{.Upgrade.EntryFormat}}"]);
+    let outcomes = || host.shoal(&["service", "history", "--format={{.Outcome}}", "kept_web"]);
+    ensure!(format()? == "18\n" && outcomes()? == "unproven\nunproven\n");
+
+    host.shoal(&["cluster", "finalize"])?;
+    until("the outcome of the running revision", WAIT_TIMEOUT, || {
+        let found = outcomes()?;
+        ensure!(format()? == "19\n" && found == "good\nunproven\n", "{found}");
+        Ok(())
+    })?;
+    host.shoal(&["stack", "rollback", "kept"])?;
+    host.wait_content("kept_web.1", "/run/secrets/token", "first\n")?;
     host.finish()
 }

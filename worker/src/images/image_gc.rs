@@ -232,6 +232,7 @@ fn problem(runtime: &Runtime, limits: ImageLimits) -> NodeProblem {
             "check `shoal system df -v --node {node}` and run `shoal system prune -a --node {node}`, \
              or use a larger disk"
         ),
+        kind: None,
     }
 }
 

@@ -14,6 +14,11 @@ impl LocalService {
         let problems = problems.into_iter().map(|problem| v1::NodeProblem {
             what: problem.description,
             remedy: problem.remedy,
+            kind: match problem.is_distance {
+                true => v1::NodeProblemKind::DistantPeer,
+                false => v1::NodeProblemKind::Unspecified,
+            }
+            .into(),
         });
         Ok(v1::NetworkVerifyResponse {
             differences: findings.differences,

@@ -6,7 +6,9 @@ use super::node_side::to_range;
 use super::translation::protocol;
 use crate::tasks::assignment::AssignedTask;
 use shoal_agent_runtime::{HostProblem, Runtime};
-use shoal_core::model::{NodeCondition, NodeDescription, NodeEncryption, NodeProblem, PathFault, PublicKey};
+use shoal_core::model::{
+    NodeCondition, NodeDescription, NodeEncryption, NodeProblem, NodeProblemKind, PathFault, PublicKey,
+};
 use shoal_core::plan::devices::is_device_name;
 use shoal_core::request::validate::{MAX_DEVICES, MAX_PATHS};
 use shoal_overlay_net::desired::PortKey;
@@ -116,6 +118,7 @@ pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
     let problems = problems.map(|HostProblem { description, remedy }| NodeProblem {
         what: description,
         remedy,
+        kind: None,
     });
     problems.collect()
 }
@@ -250,6 +253,7 @@ fn problems(status: &NetStatus) -> Vec<NodeProblem> {
     let all = status.problems.iter().map(|problem| NodeProblem {
         what: problem.description.clone(),
         remedy: problem.remedy.clone(),
+        kind: problem.is_distance.then_some(NodeProblemKind::DistantPeer),
     });
     all.take(MAX_PROBLEMS).collect()
 }
@@ -282,6 +286,7 @@ mod tests {
             problems: vec![Problem {
                 description: "a firewall drops".to_owned(),
                 remedy: "nft insert".to_owned(),
+                is_distance: false,
             }],
             ..NetStatus::default()
         }
@@ -293,6 +298,7 @@ mod tests {
         status.problems.push(Problem {
             description: format!("containers have no names: {why}"),
             remedy: "look into the log".to_owned(),
+            is_distance: false,
         });
         status.names = NamesState::Down { reason: why };
     }
@@ -301,6 +307,7 @@ mod tests {
         NodeProblem {
             what: "containers run without a profile".to_owned(),
             remedy: "install apparmor".to_owned(),
+            kind: None,
         }
     }
 

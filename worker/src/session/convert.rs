@@ -81,6 +81,7 @@ pub(crate) fn report(posted: &PostedReport) -> TaskReport {
         exit_code: report.exit_code,
         container: Some(posted.container.to_string()),
         pid: report.pid,
+        reason: report.reason,
         // The managers fill in `at` and `started`.
         at: Timestamp::ZERO,
         started: None,
@@ -90,6 +91,7 @@ pub(crate) fn report(posted: &PostedReport) -> TaskReport {
         code,
         since: Timestamp::ZERO,
         detail: report.message.clone(),
+        cause: None,
     });
     TaskReport {
         task: posted.task.id.clone(),

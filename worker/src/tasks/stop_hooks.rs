@@ -7,7 +7,7 @@ use crate::tasks::node_runtime::run_hook;
 use crate::tasks::task::Report;
 use shoal_agent_runtime::{ContainerId, Runtime};
 use shoal_core::error_chain;
-use shoal_core::model::{RestartCondition, STOPPED_WITH_NODE, TaskState};
+use shoal_core::model::{RestartCondition, TaskReason, TaskState, reason_texts::STOPPED_WITH_NODE};
 use std::path::Path;
 
 /// The hooks of the tasks that a stopped worker has left.
@@ -43,6 +43,7 @@ impl StopHooks {
         {
             let report = Report {
                 message: STOPPED_WITH_NODE.to_owned(),
+                reason: Some(TaskReason::NodeShutdown),
                 exit_code: Some(code),
                 ..last.clone()
             };

@@ -378,6 +378,7 @@ impl<R: TaskRuntime> Supervisor<R> {
         let report = Report {
             state: posted.report.state.max(TaskState::Failed),
             error: Some(format!("internal error while handling the task: {text}")),
+            reason: None,
             wait: None,
             at: None,
             ..posted.report

@@ -18,6 +18,7 @@ pub(crate) use client::requires_client as awaits_client;
 pub use hooks::HookKind;
 pub use io::{
     AttachFailure, Connectivity, Failure, HooksRun, ImageFacts, Input, Output, Report, StartedProcess, Step,
+    StopCause,
 };
 pub use origin::{ExistingContainer, Origin, origin, pending_failure};
 pub use outcome::describe_exit;
@@ -29,7 +30,7 @@ use outcome::TaskOutcome;
 use restart::InPlaceRestart;
 pub(crate) use running::DEFAULT_GRACE;
 use shoal_agent_runtime::Signal;
-use shoal_core::model::{DesiredState, TaskState, WaitCode};
+use shoal_core::model::{DesiredState, TaskReason, TaskState, WaitCode};
 use std::time::{Duration, Instant};
 
 /// Interval at which SIGKILL is repeated and reported. A process can survive it, for example on a dead NFS
@@ -111,7 +112,7 @@ pub struct TaskMachine {
     attach_retry_at: Option<Instant>,
     /// The failure for which the task is being stopped, as a message for the user. `None` for a requested
     /// stop.
-    failing: Option<String>,
+    failing: Option<StopCause>,
     /// A message about a published port that another process holds.
     port_taken: Option<String>,
     paused: bool,
@@ -417,12 +418,24 @@ impl TaskMachine {
     }
 
     fn set_status(&mut self, state: TaskState, message: &str, wait: Option<WaitCode>) {
+        let reason = self.failing.as_ref().and_then(StopCause::reason);
+        self.set_status_with_reason(state, message, wait, reason);
+    }
+
+    fn set_status_with_reason(
+        &mut self,
+        state: TaskState,
+        message: &str,
+        wait: Option<WaitCode>,
+        reason: Option<TaskReason>,
+    ) {
         if state > self.report.state {
             self.report.state = state;
             self.report.at = None;
         }
         message.clone_into(&mut self.report.message);
         self.report.wait = wait;
+        self.report.reason = reason;
         self.post(false);
     }
 

@@ -141,19 +141,9 @@ impl Scenario {
             Ok(())
         })?;
         let info = manager.shoal(&["cluster", "info"])?;
-        let refusal = manager.shoal_fails(
-            1,
-            &[
-                "volume",
-                "update",
-                "--backup-to=far",
-                "--backup-exclude=*.tmp",
-                "app_data",
-            ],
-        )?;
-        for output in [info, refusal] {
-            ensure!(output.contains("shoal cluster finalize"), "{output}");
-        }
+        ensure!(info.contains("shoal cluster finalize"), "{info}");
+        let outcomes = stored_outcomes(manager)?;
+        ensure!(outcomes.lines().all(|line| line == "unproven"), "{outcomes}");
         // The last host may be a worker.
         let commit = self.hosts[2].shoal(&["version", "--format={{.Server.GitCommit}}"])?;
         let rows = nodes(manager)?;
@@ -175,6 +165,11 @@ impl Scenario {
         until("the database's identity", WAIT_TIMEOUT, || {
             let data = manager.inspect("node", "two")?["Description"]["Data"].to_string();
             ensure!(data.contains("app_db"), "{data}");
+            Ok(())
+        })?;
+        until("the outcome of the running revision", WAIT_TIMEOUT, || {
+            let outcomes = stored_outcomes(manager)?;
+            ensure!(outcomes.starts_with("good"), "{outcomes}");
             Ok(())
         })?;
         let first = manager.backups("app_db")?.remove(0);
@@ -250,6 +245,11 @@ fn check_writes(managers: &[Host]) -> Result<()> {
         manager.shoal(&["service", "rm", "probe"])?;
     }
     Ok(())
+}
+
+/// Returns the outcomes of a service's revisions, newest first. The last release's format has none.
+fn stored_outcomes(manager: &Host) -> Result<String> {
+    manager.shoal(&["service", "history", "--format={{.Outcome}}", "smooth_web"])
 }
 
 fn upgrade_status(manager: &Host) -> Result<Value> {

@@ -14,17 +14,18 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use shoal_core::{
     model::{
         AddressPools, Availability, BlockIo, Bytes, CdiDevices, CgroupSettings, Cluster, ClusterId,
-        ClusterSpec, ClusterStatus, ConsoleSize, ContainerSpec, CpuNanos, DataId, DataRecord, Dependency,
-        DesiredState, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction, GenericAmount, GpuChoice,
-        GpuRequest, HealthCheck, HealthTest, Hook, HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec,
-        ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse, Node, NodeCondition,
-        NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault,
-        Placement, Platform, PortMode, Preference, PreviousSpec, Propagation, Protocol, PublishedPort,
-        Removal, RequestId, Resources, RestartCondition, RestartHistory, RestartPolicy, Revision,
-        RevisionKey, Role, Sandbox, Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, Stack, StackId,
-        StackNetwork, StackSpec, StandaloneSpec, StartCondition, StopOptions, Task, TaskId, TaskSpec,
-        TaskState, TaskStatus, Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
-        Version, VolumeDriver, VolumeNode, Wait, WaitCode, WallTime,
+        ClusterSpec, ClusterStatus, Completion, ConsoleSize, ContainerSpec, CpuNanos, DataId, DataRecord,
+        Dependency, DesiredState, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction, GenericAmount,
+        GpuChoice, GpuRequest, HealthCheck, HealthTest, Hook, HostPath, IdGen, IpcMode, JoinTokens, Limits,
+        LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse, Node, NodeCondition,
+        NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeProblemKind, NodeSpec, NodeState,
+        NodeStatus, Outcome, PathFault, Placement, Platform, PortMode, Preference, PreviousSpec, Propagation,
+        Protocol, PublishedPort, Removal, RequestId, Resources, RestartCondition, RestartHistory,
+        RestartPolicy, Revision, RevisionKey, Role, RollbackOrigin, Sandbox, Service, ServiceEndpoint,
+        ServiceId, ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec, StandaloneSpec,
+        StartCondition, StopOptions, Task, TaskId, TaskReason, TaskSpec, TaskState, TaskStatus, Timestamp,
+        Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, UsedData, Version, VolumeDriver,
+        VolumeNode, Wait, WaitCause, WaitCode, WallTime,
     },
     plan::dispatcher::{TaskAssignment, TaskReport},
     store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
@@ -254,10 +255,7 @@ impl ValueGen {
                 engine_labels: d.labels(),
                 address: d.text(),
                 routes: d.list(Self::range),
-                problems: d.list(|d| NodeProblem {
-                    what: d.text(),
-                    remedy: d.text(),
-                }),
+                problems: d.list(Self::node_problem),
                 volumes: d.list(Self::text).into_iter().collect(),
                 encryption: d.maybe(|d| NodeEncryption {
                     key: d.public_key(),
@@ -633,6 +631,7 @@ impl ValueGen {
                 monitor_until: d.maybe(Self::timestamp),
                 canary: d.maybe(Self::canary_status),
                 moved_routes: d.list(Self::route),
+                rollback_origin: d.maybe(|d| d.pick(&[RollbackOrigin::User, RollbackOrigin::Updater])),
             }),
             payloads: self.list(Self::payload_key),
             awaits_dependencies: self.flag(),
@@ -688,6 +687,13 @@ impl ValueGen {
             payloads: self.list(Self::payload_key),
             docker_spec: self.text(),
             publish_from: self.routing().publish_from,
+            outcome: self.pick(&[Outcome::Unproven, Outcome::Failed, Outcome::Good]),
+            completion: self.maybe(|d| Completion {
+                data: d.list(|d| UsedData {
+                    name: d.text(),
+                    id: d.maybe(|d| DataId::mint(&mut d.ids)),
+                }),
+            }),
         }
     }
 
@@ -711,11 +717,20 @@ impl ValueGen {
         ])
     }
 
+    fn node_problem(&mut self) -> NodeProblem {
+        NodeProblem {
+            what: self.text(),
+            remedy: self.text(),
+            kind: self.maybe(|d| d.pick(&[NodeProblemKind::UnpublishedPort, NodeProblemKind::DistantPeer])),
+        }
+    }
+
     fn wait(&mut self) -> Wait {
         Wait {
             code: self.pick(&WaitCode::ALL),
             since: self.timestamp(),
             detail: self.text(),
+            cause: self.maybe(|d| d.pick(&[WaitCause::NodeLost, WaitCause::ScaledToZero])),
         }
     }
 
@@ -731,6 +746,17 @@ impl ValueGen {
             at: self.timestamp(),
             wall: self.wall(),
             started: self.maybe(Self::timestamp),
+            reason: self.maybe(|d| {
+                d.pick(&[
+                    TaskReason::ContainerLost,
+                    TaskReason::NodeShutdown,
+                    TaskReason::KilledByUser,
+                    TaskReason::OutOfMemory,
+                    TaskReason::Unhealthy,
+                    TaskReason::CheckPassing,
+                    TaskReason::CheckFailing,
+                ])
+            }),
         }
     }
 
@@ -774,6 +800,7 @@ impl ValueGen {
             id: self.stack_id(),
             meta: self.meta(),
             history: self.list(Self::stack_revision),
+            deployed: self.list(|d| (d.service_id(), d.number())).into_iter().collect(),
             spec: StackSpec {
                 name: self.text(),
                 services: self.map(Self::service_spec),

@@ -1,6 +1,6 @@
 //! Tests the format checks against the protobuf fields that the last release can store.
 //!
-//! `golden/format-17.txt` lists those fields and enum values. It never changes, so a field that is added to any stored
+//! `golden/format-18.txt` lists those fields and enum values. It never changes, so a field that is added to any stored
 //! message fails this test until `shoal_core::store::format` rejects or removes it.
 
 use super::draw::ValueGen;
@@ -17,7 +17,7 @@ struct Released(BTreeSet<String>);
 
 impl Released {
     fn load() -> Self {
-        let lines = include_str!("../../../golden/format-17.txt").lines();
+        let lines = include_str!("../../../golden/format-18.txt").lines();
         let types = lines.filter_map(|line| line.split_once(' '));
         Self(
             types

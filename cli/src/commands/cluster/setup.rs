@@ -23,7 +23,7 @@ use crate::{
 use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
 use shoal_api::v1;
-use shoal_core::{model::Role, report::problems::is_distance};
+use shoal_core::model::{NodeProblemKind, Role};
 use std::{path::PathBuf, time::Duration};
 
 /// The smallest number of managers that survives the loss of one.
@@ -374,7 +374,7 @@ async fn record_roles(client: &Client, name: &str, servers: &[Server]) -> Result
 
 async fn finish(client: &Client, args: &SetupArgs, servers: &[Server]) -> Result<()> {
     let name = &args.name;
-    verify::check(client, is_distance).await.map_err(|error| {
+    verify::check(client, &[NodeProblemKind::DistantPeer]).await.map_err(|error| {
         hinted(
             format!("the network's check has failed: {error:#}"),
             "Open UDP 2378 and 51877 between the servers, and repeat the command.",

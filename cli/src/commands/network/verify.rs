@@ -20,6 +20,7 @@ use anyhow::Result;
 use futures::{StreamExt, stream};
 use shoal_api::v1;
 use shoal_core::model::NodeState;
+use shoal_core::model::{NodeProblem, NodeProblemKind};
 use std::time::Duration;
 
 /// Timeout per node. Probing takes two seconds if some of the node's peers are unreachable.
@@ -29,11 +30,11 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct VerifyArgs {}
 
 pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
-    check(client, |_| false).await
+    check(client, &[]).await
 }
 
-/// Prints and judges the faults, except for the reported problems that `is_tolerated` accepts.
-pub(crate) async fn check(client: &Client, is_tolerated: fn(&str) -> bool) -> Result<()> {
+/// Prints and judges the faults, except for the reported problems of the `tolerated` kinds.
+pub(crate) async fn check(client: &Client, tolerated: &[NodeProblemKind]) -> Result<()> {
     let connection = client.connect().await?;
     let nodes = list_nodes(&connection).await?;
     let tasks = async || {
@@ -54,7 +55,10 @@ pub(crate) async fn check(client: &Client, is_tolerated: fn(&str) -> bool) -> Re
     let checked = responses.into_iter().map(|(node, response)| {
         let mut faults = match response {
             Ok(mut response) => {
-                response.problems.retain(|it| !is_tolerated(&it.what));
+                let kind = |problem: &v1::NodeProblem| NodeProblem::from(problem.clone()).kind();
+                response
+                    .problems
+                    .retain(|problem| kind(problem).is_none_or(|kind| !tolerated.contains(&kind)));
                 let mut faults = missing_addresses(&node.node.id, [&before, &after], &response.addresses);
                 faults.extend(Fault::from_response(response));
                 faults

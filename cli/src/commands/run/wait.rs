@@ -12,7 +12,7 @@ use crate::{
 };
 use anyhow::{Result, bail};
 use shoal_api::v1;
-use shoal_core::model::{Task, TaskState, TaskStatus};
+use shoal_core::model::{Task, TaskState};
 use tokio::time::Instant;
 
 /// Docker's exit codes for a program that cannot be executed or found.
@@ -40,20 +40,14 @@ pub(in crate::commands) async fn until_started(
     service: &str,
     first: u64,
 ) -> Result<()> {
-    let started = |task: &Task| task.status.state >= TaskState::Running || has_run(&task.status);
+    let started = |task: &Task| task.status.state >= TaskState::Running || task.status.has_run();
     match wait_for_task(connection, (service, first), started).await? {
-        Outcome::Reached(task) if task.status.state.is_terminal() && !has_run(&task.status) => {
+        Outcome::Reached(task) if task.status.state.is_terminal() && !task.status.has_run() => {
             Err(not_started(&task))
         }
         // `Removed` counts as started: a container is only removed automatically after its program has run.
         Outcome::Reached(_) | Outcome::Removed => Ok(()),
     }
-}
-
-/// Returns whether the task ever had a process. One that exits immediately may never be reported as running;
-/// only its PID shows that it ran.
-fn has_run(status: &TaskStatus) -> bool {
-    status.started.is_some() || status.pid.is_some()
 }
 
 enum Outcome {
@@ -157,7 +151,7 @@ fn reason(task: &Task) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_core::model::{Timestamp, WallTime};
+    use shoal_core::model::{TaskStatus, Timestamp, WallTime};
 
     #[test]
     fn removal_is_detected_after_snapshot() {
@@ -184,10 +178,11 @@ mod tests {
             at: Timestamp(1),
             wall: WallTime(1),
             started,
+            reason: None,
         };
-        assert!(has_run(&ended(Some(Timestamp(1)), None)));
-        assert!(has_run(&ended(None, Some(7))));
-        assert!(!has_run(&ended(None, None)));
+        assert!(ended(Some(Timestamp(1)), None).has_run());
+        assert!(ended(None, Some(7)).has_run());
+        assert!(!ended(None, None).has_run());
     }
 
     #[test]

@@ -84,6 +84,7 @@ mod tests {
             code,
             since: Timestamp(0),
             detail: detail.to_owned(),
+            cause: None,
         })
     }
 

@@ -30,6 +30,7 @@ const COLUMNS: &[Column] = &[
     Column::new("Status", "STATUS"),
     Column::new("Changes", "CHANGES"),
     Column::hidden("Digest", "DIGEST"),
+    Column::hidden("Outcome", "OUTCOME"),
 ];
 
 pub(crate) async fn run(client: &Client, args: HistoryArgs) -> Result<()> {
@@ -49,6 +50,8 @@ fn listing(history: &v1::ServiceHistoryResponse, now: WallTime) -> Listing {
             "current"
         } else if Some(revision.number) == history.previous {
             "previous"
+        } else if revision.outcome() == v1::Outcome::Failed {
+            "failed"
         } else {
             ""
         };
@@ -60,9 +63,18 @@ fn listing(history: &v1::ServiceHistoryResponse, now: WallTime) -> Listing {
             status.into(),
             revision.changes.join(", ").into(),
             revision.image_digest.as_deref().unwrap_or_default().into(),
+            outcome_name(revision.outcome()).into(),
         ]);
     }
     listing
+}
+
+fn outcome_name(outcome: v1::Outcome) -> &'static str {
+    match outcome {
+        v1::Outcome::Unspecified | v1::Outcome::Unproven => "unproven",
+        v1::Outcome::Failed => "failed",
+        v1::Outcome::Good => "good",
+    }
 }
 
 #[cfg(test)]
@@ -76,6 +88,12 @@ mod tests {
             meta: Some(v1::Meta::default()),
             image: image.to_owned(),
             image_digest: None,
+            outcome: if number == 1 {
+                v1::Outcome::Failed
+            } else {
+                v1::Outcome::Good
+            }
+            .into(),
             changes: changes.iter().map(|change| (*change).to_owned()).collect(),
         };
         let history = v1::ServiceHistoryResponse {
@@ -97,7 +115,7 @@ mod tests {
             "REVISION   CREATED         IMAGE     STATUS     CHANGES\n\
              3          5 minutes ago   web:2     previous   forced\n\
              2          5 minutes ago   web:2     current    image: web:1 -> web:2, ports\n\
-             1          5 minutes ago   web:1\n"
+             1          5 minutes ago   web:1     failed\n"
         );
     }
 }

@@ -159,10 +159,17 @@ pub(crate) async fn warn_of_undeclared(
 }
 
 pub(crate) fn declared(response: &v1::DeployStackResponse) -> impl Iterator<Item = (&str, StackAction)> {
-    response
-        .settings
-        .iter()
-        .filter_map(|it| Some((it.subject.strip_prefix("mirror of volume ")?, it.action())))
+    response.settings.iter().filter_map(|setting| {
+        let of_older_manager = || {
+            setting
+                .subject
+                .strip_prefix(shoal_core::model::reason_texts::MIRROR_SUBJECT)
+        };
+        Some((
+            setting.mirror.as_deref().or_else(of_older_manager)?,
+            setting.action(),
+        ))
+    })
 }
 
 /// Prints the mirror's state until it is done. Returns `None` once the volume has no mirror.

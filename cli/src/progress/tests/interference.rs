@@ -75,6 +75,7 @@ fn a_rollback_that_ends_before_the_watch_begins_is_a_failure() {
         monitor_until: None,
         canary: None,
         moved_routes: Vec::new(),
+        rollback_origin: None,
     });
     world.send_service();
     world.progress.handle(SNAPSHOT_END, world.clock);

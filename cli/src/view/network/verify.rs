@@ -165,6 +165,7 @@ mod tests {
                 started: None,
                 at: Timestamp::ZERO,
                 wall: WallTime(0),
+                reason: None,
             },
             not_before: None,
             network_container: None,
@@ -226,6 +227,7 @@ mod tests {
             problems: vec![v1::NodeProblem {
                 what: "nothing goes through to the node 192.0.2.1".to_owned(),
                 remedy: "open the port".to_owned(),
+                kind: 0,
             }],
             addresses: Vec::new(),
         };

@@ -37,6 +37,8 @@ impl World {
             payloads: Vec::new(),
             docker_spec: String::new(),
             publish_from: Vec::new(),
+            outcome: Default::default(),
+            completion: None,
         };
         let task = Task {
             id: TaskId::mint(&mut ids),
@@ -105,6 +107,7 @@ fn status(state: TaskState, attempt: u32) -> TaskStatus {
         at: Timestamp::ZERO,
         wall: WallTime(0),
         started: None,
+        reason: None,
     }
 }
 
@@ -203,6 +206,7 @@ fn reported_wait_keeps_its_age() {
             code: WaitCode::ImagePull,
             since: Timestamp::ZERO,
             detail: "1 of 3 layers".to_owned(),
+            cause: None,
         }),
     };
     let first = report::apply(world.store.view(), &world.node, &report, Timestamp(9)).unwrap();
@@ -246,6 +250,7 @@ fn truncates_all_reported_strings() {
             code: WaitCode::ImagePull,
             since: Timestamp::ZERO,
             detail: long(),
+            cause: None,
         }),
     };
     let task = report::apply(&world.store.snapshot(), &world.node, &report, Timestamp(1)).unwrap();

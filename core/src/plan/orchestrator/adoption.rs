@@ -13,8 +13,8 @@ use super::{
 use crate::{
     data::volumes::holds,
     model::{
-        DesiredState, NODE_DOWN, Node, NodeId, Service, Slot, Task, TaskState, Timestamp, UpdateState,
-        WaitCode,
+        DesiredState, Node, NodeId, Service, Slot, Task, TaskState, Timestamp, UpdateState, WaitCode,
+        reason_texts::NODE_DOWN,
     },
     plan::{
         dispatcher::TaskReport,
@@ -48,7 +48,12 @@ pub(super) fn disconnect(draft: &mut Draft<'_>, task: &Task) {
     }
     draft.put_task(Task {
         desired: DesiredState::Shutdown,
-        wait: Some(waiting::wait(task, WaitCode::NodeNotTaken, NODE_DOWN, draft.now)),
+        wait: Some(waiting::for_lost_node(
+            task,
+            WaitCode::NodeNotTaken,
+            NODE_DOWN,
+            draft.now,
+        )),
         ..task.clone()
     });
 }
@@ -193,7 +198,12 @@ fn reconcile_connections(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp
     };
     let wait = match expected_until {
         Some(until) if until > draft.now && !has_successor() => return Some(until),
-        Some(_) => Some(waiting::wait(task, WaitCode::NoReadyNode, NODE_DOWN, draft.now)),
+        Some(_) => Some(waiting::for_lost_node(
+            task,
+            WaitCode::NoReadyNode,
+            NODE_DOWN,
+            draft.now,
+        )),
         None if task.is_expected_to_run() => return None,
         None => waiting::after_report(task, None, draft.now),
     };

@@ -11,7 +11,7 @@ use crate::{
         host_paths,
         volumes::{holds, writers},
     },
-    model::{Availability, NODE_DOWN, Slot, Task, constraint},
+    model::{Availability, Slot, Task, constraint, reason_texts::NODE_DOWN},
     plan::{allocator::reserved, node_health},
     store::{StoreView, held_by_task},
 };

@@ -11,8 +11,9 @@ use super::{
 use crate::{
     data::volumes::{self, owners::has_prefix},
     model::{
-        Availability, NodeId, RestartCondition, SCALED_TO_ZERO, Service, Slot, StandaloneSpec, Task, TaskId,
-        TaskState, Timestamp, WaitCode, service_of_container, task_of_container,
+        Availability, NodeId, RestartCondition, Service, Slot, StandaloneSpec, Task, TaskId, TaskState,
+        Timestamp, Wait, WaitCause, WaitCode, reason_texts::SCALED_TO_ZERO, service_of_container,
+        task_of_container,
     },
     plan::{draft::Draft, waiting},
     store::{StoreView, user_scope::stack_name},
@@ -201,7 +202,10 @@ pub(crate) fn assign_shared_container(draft: &Draft<'_>, task: &mut Task) {
             namespace_name(view, task),
             if is_asleep { SCALED_TO_ZERO } else { "" }
         );
-        task.wait = Some(waiting::wait(task, WaitCode::Dependency, detail, draft.now));
+        task.wait = Some(Wait {
+            cause: is_asleep.then_some(WaitCause::ScaledToZero),
+            ..waiting::wait(task, WaitCode::Dependency, detail, draft.now)
+        });
     }
 }
 

@@ -143,6 +143,7 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
             at: draft.now,
             wall: draft.wall,
             started: None,
+            reason: None,
         },
         attachments: Vec::new(),
         generic: GenericResources::new(),

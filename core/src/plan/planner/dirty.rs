@@ -4,19 +4,22 @@
 //! converged object changes nothing, but none may be missed. All queues are sorted, so the order of work is
 //! deterministic.
 
+mod changes;
+
 use super::{ChangeSource, awaiting::DependencyWaits, backlog::Backlog, sessions::is_watched};
 use crate::{
     data::volumes::writers,
-    model::{Mode, NetworkId, Node, NodeId, REMOVE_AT_END, Service, ServiceId, Slot, Task, Timestamp},
+    model::{NetworkId, NodeId, Service, ServiceId, Slot, StackId, Task, Timestamp},
     plan::{
         allocator::AddressesExhausted,
         dependencies,
         draft::TaskChange,
-        orchestrator::{census::Census, global, sharing, slot, tasks::is_live},
+        orchestrator::{census::Census, global, sharing, slot},
         scheduler::Scheduler,
     },
     store::{AddressHolder, Event, EventKind, Object, StoreView, held_by_task},
 };
+use changes::{affects_planning, changes_load, is_only_scaled};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An object to mark dirty at a given time.
@@ -27,6 +30,7 @@ pub(crate) enum Timer {
     Drain(ServiceId),
     Schedule(ServiceId),
     Rebalance(ServiceId),
+    Outcome(ServiceId),
     Network(NetworkId),
     Removal(ServiceId),
 }
@@ -55,6 +59,8 @@ pub(crate) struct DirtySet {
     pub(super) draining: BTreeSet<ServiceId>,
     pub(super) schedules: BTreeSet<ServiceId>,
     pub(super) rebalances: BTreeSet<ServiceId>,
+    /// Services whose tasks may have proven their revision.
+    pub(super) outcomes: BTreeSet<ServiceId>,
     /// Services whose update may be waiting for a node. May include finished updates.
     updating: BTreeSet<ServiceId>,
     /// Slots that wait for a dependency to run again after a reboot or node loss, by the dependency's name.
@@ -111,6 +117,7 @@ impl DirtySet {
             && self.drains.is_empty()
             && self.schedules.is_empty()
             && self.rebalances.is_empty()
+            && self.outcomes.is_empty()
             && self.revisions.is_empty()
             && self.removals.is_empty()
             && self.networks.is_empty())
@@ -144,6 +151,7 @@ impl DirtySet {
                 Timer::Drain(service) => self.drains.insert(service),
                 Timer::Schedule(service) => self.schedules.insert(service),
                 Timer::Rebalance(service) => self.rebalances.insert(service),
+                Timer::Outcome(service) => self.outcomes.insert(service),
                 Timer::Network(network) => self.networks.insert(network),
                 Timer::Removal(service) => self.removals.insert(service),
             };
@@ -262,6 +270,7 @@ impl DirtySet {
                     {
                         // An update tolerates failures only while another service waits for its completion.
                         self.updates.extend(self.updating.iter().cloned());
+                        self.mark_stack(view, service.stack.as_ref());
                     }
                 }
             }
@@ -289,13 +298,22 @@ impl DirtySet {
                     scheduler.service_changed();
                 }
             }
+            Object::Stack(stack) => self.mark_stack(view, Some(&stack.id)),
             Object::Revision(_)
-            | Object::Stack(_)
             | Object::Payload(_)
             | Object::PayloadVersion(_)
             | Object::User(_)
             | Object::HostCertificate(_)
             | Object::BackupStore(_) => {}
+        }
+    }
+
+    /// Marks the outcomes and revisions of a stack's services. They depend on the stack's deploy, and on which services are
+    /// awaited.
+    fn mark_stack(&mut self, view: &StoreView, stack: Option<&StackId>) {
+        for service in stack.into_iter().flat_map(|stack| view.services_of_stack(stack)) {
+            self.outcomes.insert(service.id.clone());
+            self.revisions.insert(service.id.clone());
         }
     }
 
@@ -356,6 +374,7 @@ impl DirtySet {
         self.wake_recovering(&service.spec.name);
         self.sweep_sharers(service, []);
         self.services.insert(service.id.clone());
+        self.outcomes.insert(service.id.clone());
         self.revisions.insert(service.id.clone());
     }
 
@@ -369,6 +388,7 @@ impl DirtySet {
         self.updating.remove(&service.id);
         if !service.spec.depends_on.is_empty() {
             self.updates.extend(self.updating.iter().cloned());
+            self.mark_stack(view, service.stack.as_ref());
         }
         self.wake_recovering(&service.spec.name);
         for dependent in service.removal.iter().flat_map(|removal| &removal.after) {
@@ -565,36 +585,4 @@ fn sweep_slots(view: &StoreView, id: &ServiceId, from: Slot, count: usize) -> BT
         slots.extend(nodes.skip_while(|slot| *slot < from).take(count));
     }
     slots.into_iter().take(count).collect()
-}
-
-/// Returns whether only the replica count changed, which affects no existing slot of an ordinary service.
-fn is_only_scaled(old: &Service, new: &Service) -> bool {
-    let is_replicated = |service: &Service| matches!(service.spec.mode, Mode::Replicated { .. });
-    let is_ordinary = new.spec.own.is_none() && !new.spec.labels.contains_key(REMOVE_AT_END);
-    is_replicated(old) && is_replicated(new) && is_ordinary && old.spec.mode != new.spec.mode && {
-        let mut unscaled = new.clone();
-        unscaled.meta = old.meta;
-        unscaled.spec.mode = old.spec.mode;
-        unscaled.previous_spec.clone_from(&old.previous_spec);
-        unscaled.automation.scaled.clone_from(&old.automation.scaled);
-        unscaled == *old
-    }
-}
-
-/// Returns whether the change affects the node's free resources or its ranking.
-fn changes_load(sides: [Option<&Task>; 2]) -> bool {
-    let load = |task: &Task| {
-        (
-            task.node.clone(),
-            task.status.state >= crate::model::TaskState::Assigned,
-            task.status.state.is_terminal(),
-            is_live(task),
-        )
-    };
-    sides[0].map(load) != sides[1].map(load)
-}
-
-/// Returns whether the node changed in more than its metadata.
-fn affects_planning(old: &Node, new: &Node) -> bool {
-    old.spec != new.spec || old.description != new.description || old.status.state != new.status.state
 }

@@ -28,6 +28,7 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> T
             at: seconds(at),
             wall: WallTime(0),
             started: Some(seconds(started)),
+            reason: None,
         },
         not_before: None,
         network_container: None,

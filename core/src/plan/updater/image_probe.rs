@@ -5,7 +5,7 @@
 
 use super::stage::Stage;
 use crate::{
-    model::{Service, Slot, Task, TaskId, TaskState, UpdateState, UpdateStatus},
+    model::{RollbackOrigin, Service, Slot, Task, TaskId, TaskState, UpdateState, UpdateStatus},
     plan::{
         orchestrator::{
             census::set_member,
@@ -46,8 +46,9 @@ impl ProbeRole {
         stage: &Stage,
         tasks: &[Arc<Task>],
     ) -> Option<Self> {
-        // Only an automatic rollback leaves no revision to return to.
-        if update.state != UpdateState::RollingBack || service.previous_revision.is_some() {
+        if update.state != UpdateState::RollingBack
+            || service.rollback_origin() != Some(RollbackOrigin::Updater)
+        {
             return None;
         }
         let is_target = |task: &Arc<Task>| task.revision == service.revision;

@@ -42,6 +42,7 @@ pub(crate) fn of_deploy(before: &StoreView, after: &StoreView, id: &StackId) -> 
         .filter(is_left)
         .map(|subject| StackSettingChange {
             subject,
+            mirror: None,
             action: StackAction::Keep,
             details: vec!["no longer defined in the file".to_owned()],
         });
@@ -218,6 +219,7 @@ fn compare(old: &Parts, new: &Parts) -> Vec<StackSettingChange> {
         };
         StackSettingChange {
             subject: subject.clone(),
+            mirror: None,
             action,
             details,
         }

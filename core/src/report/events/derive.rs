@@ -6,9 +6,8 @@
 use super::{ClusterEvent, EventAction, EventSubject, ObjectRef, RemovedOwners, automation, volumes};
 use crate::{
     model::{
-        Cluster, HEALTHY, HealthTest, HostCertificate, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY,
-        Payload, PayloadKind, Service, ServiceId, Slot, Stack, StackId, Task, TaskState, TaskStatus,
-        UNHEALTHY,
+        Cluster, HealthTest, HostCertificate, Labels, Mode, Network, Node, NodeId, Payload, PayloadKind,
+        Service, ServiceId, Slot, Stack, StackId, Task, TaskReason, TaskState, TaskStatus,
     },
     store::{Event, EventKind, Object, StoreView},
 };
@@ -155,7 +154,7 @@ impl EventBuilder<'_> {
             (EventKind::Created, _) => vec![plain(EventAction::Create)],
             // A task that was running is deleted in the same entry that handles its final report, so its
             // terminal status is never stored. Emit `die` here instead.
-            (EventKind::Removed, _) if has_run(&task.status) && !task.status.state.is_terminal() => {
+            (EventKind::Removed, _) if task.status.has_run() && !task.status.state.is_terminal() => {
                 vec![plain(EventAction::Die), plain(EventAction::Remove)]
             }
             (EventKind::Removed, _) => vec![plain(EventAction::Remove)],
@@ -166,7 +165,7 @@ impl EventBuilder<'_> {
                 // it.
                 let was = (was.attempt == is.attempt).then_some(was);
                 let mut events = Vec::new();
-                if has_run(is) && !was.is_some_and(has_run) {
+                if is.has_run() && !was.is_some_and(TaskStatus::has_run) {
                     events.push(plain(match is.attempt {
                         0 => EventAction::Start,
                         _ => EventAction::Restart,
@@ -177,7 +176,7 @@ impl EventBuilder<'_> {
                     events.push((EventAction::Unhealthy, error_attributes(is)));
                 }
                 if is.state.is_terminal() && !was.is_some_and(|was| was.state.is_terminal()) {
-                    if error_starts_with(is, OUT_OF_MEMORY) {
+                    if is.reason() == Some(TaskReason::OutOfMemory) {
                         events.push(plain(EventAction::OutOfMemory));
                     }
                     events.push((EventAction::Die, exit_attributes(is)));
@@ -188,15 +187,15 @@ impl EventBuilder<'_> {
     }
 
     /// Returns the change of health that a running task's status shows. A service's task is `running` only
-    /// once it is healthy. A standalone container runs regardless, and reports its health as its message.
+    /// once it is healthy. A standalone container runs regardless, and reports its health as its reason.
     fn running_health(&self, task: &Task, was: Option<&TaskStatus>) -> Option<EventAction> {
         let is = Some(&task.status).filter(|is| is.state == TaskState::Running)?;
         let service = self.service(&task.service);
         if service.is_some_and(|(service, _)| service.spec.own.is_some()) {
-            return match is.message.as_str() {
-                message if was.is_some_and(|was| was.message == message) => None,
-                HEALTHY => Some(EventAction::Healthy),
-                UNHEALTHY => Some(EventAction::Unhealthy),
+            return match is.reason() {
+                reason if was.is_some_and(|was| was.reason() == reason) => None,
+                Some(TaskReason::CheckPassing) => Some(EventAction::Healthy),
+                Some(TaskReason::CheckFailing) => Some(EventAction::Unhealthy),
                 _ => None,
             };
         }
@@ -351,21 +350,9 @@ pub(super) fn hostname(node: &Node) -> &str {
     description.map_or("", |description| description.hostname.as_str())
 }
 
-fn has_run(status: &TaskStatus) -> bool {
-    status.pid.is_some() || status.started.is_some() || status.state == TaskState::Running
-}
-
-fn error_starts_with(status: &TaskStatus, prefix: &str) -> bool {
-    status
-        .error
-        .as_ref()
-        .is_some_and(|error| error.starts_with(prefix))
-}
-
-/// Returns whether the task failed its health check. The error is set as soon as it is stopped for that
-/// reason.
+/// Returns whether the task failed its health check. The reason is set as soon as its stop begins.
 fn is_unhealthy(status: &TaskStatus) -> bool {
-    error_starts_with(status, UNHEALTHY)
+    status.reason() == Some(TaskReason::Unhealthy)
 }
 
 fn error_attributes(status: &TaskStatus) -> Attributes {

@@ -131,6 +131,7 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
             at: Timestamp::ZERO,
             wall: WallTime(0),
             started: None,
+            reason: None,
         },
         not_before: None,
         sequence: 1,

@@ -2,7 +2,7 @@
 
 use super::{Observations, Problem, Subject};
 use crate::{
-    model::{Availability, Node, NodeCondition, NodeProblem, NodeState},
+    model::{Availability, Node, NodeCondition, NodeProblem, NodeProblemKind, NodeState},
     store::StoreView,
 };
 use std::collections::BTreeSet;
@@ -47,7 +47,7 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
     let kind = |problem: &NodeProblem| {
         let condition = node.conditions().find(|it| it.problem(name).what == problem.what);
         condition.map_or(
-            if problem.is_port_conflict() {
+            if problem.kind() == Some(NodeProblemKind::UnpublishedPort) {
                 "port-taken"
             } else {
                 "node-problem"
@@ -59,11 +59,11 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
         .description
         .iter()
         .flat_map(|it| &it.problems)
-        .filter(|it| !super::is_distance(&it.what));
+        .filter(|problem| problem.kind() != Some(NodeProblemKind::DistantPeer));
     let mut problems = Vec::from_iter(reported.map(|it| subject.has(kind(it), &it.what, &it.remedy)));
     for condition in seen.conditions.get(&node.id).into_iter().flatten() {
         if problems.iter().all(|it| it.kind != condition.name()) {
-            let NodeProblem { what, remedy } = condition.problem(name);
+            let NodeProblem { what, remedy, .. } = condition.problem(name);
             problems.push(subject.has(condition.name(), what, remedy));
         }
     }

@@ -2,9 +2,8 @@
 
 use super::{Problem, Subject};
 use crate::{
-    model::{Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
+    model::{JobRun, Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
     plan::{
-        job_runs::REPLACED_BY,
         orchestrator::{
             job::is_between_runs,
             slot::{SlotState, is_desired, state_of},
@@ -171,7 +170,12 @@ fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Probl
         ));
     }
     let last = job.runs.iter().rfind(|it| it.state != RunState::Running)?;
-    if last.message.starts_with(REPLACED_BY) && job.active_run().is_some_and(|it| it.due.is_some()) {
+    let has_replaced_last =
+        |next: &JobRun| last.state == RunState::Stopped && last.finished_at == Some(next.started_at);
+    if job
+        .active_run()
+        .is_some_and(|next| next.due.is_some() && has_replaced_last(next))
+    {
         let cause = format!("run {} had not ended when the next one replaced it", last.number);
         return Some(subject.has("job-hung", cause, format!("see `shoal service logs {name}`")));
     }

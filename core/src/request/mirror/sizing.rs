@@ -58,7 +58,8 @@ pub(in crate::request) fn deploy(
             )));
         };
         settings.push(StackSettingChange {
-            subject: format!("mirror of volume {name}"),
+            subject: format!("{}{name}", crate::model::reason_texts::MIRROR_SUBJECT),
+            mirror: Some(name.clone()),
             action,
             details: Vec::from_iter(detail),
         });

@@ -1,11 +1,24 @@
 //! Decides when a deploy or a rollback runs a service that ends by itself, such as a database migration.
 //!
-//! A deploy retries such a service if it has failed. A rollback does not run it: the earlier migration has been
-//! applied already, and usually refuses the newer schema.
+//! A deploy runs such a service again if it has failed, or if its data has been replaced. A rollback does not run it: the
+//! earlier migration has been applied already, and usually refuses the newer schema.
 
+use super::{Deploy, is_replaced};
 use crate::{
+    data::volumes::noun,
     model::{Mode, RestartCondition, Service, ServiceSpec, Slot, StackSpec, StartCondition, TaskState},
-    plan::{dependencies, orchestrator::slot},
+    plan::{
+        dependencies::{
+            self,
+            completion::{self, has_completed},
+        },
+        orchestrator::slot,
+    },
+    request::{
+        StackAction,
+        service::{self, ServiceUpdate},
+        transaction::{PlanResult, Transaction},
+    },
     store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +40,40 @@ impl Skip {
             Self::Completed => "has completed; a rollback does not run it again",
             Self::Stopped => "stopped; a rollback does not run it again, but the next deploy does",
         }
+    }
+}
+
+impl Deploy<'_> {
+    /// Runs the unchanged migrations again that have not run on the data which the deploy gives them.
+    ///
+    /// A job that no service awaits is only reported, because it may overwrite data that has just been restored.
+    pub(super) fn repeat_migrations(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
+        for change in &mut self.changes {
+            let name = &change.service;
+            let is_kept = !self.skipped.contains_key(name) && !is_replaced(tx, name);
+            let service = tx.view.service_by_name(name).cloned();
+            let Some(service) = service.filter(|service| is_kept && has_completed(&tx.view, service)) else {
+                continue;
+            };
+            let Some(data) = completion::unseen_data(tx.base(), &tx.view, &service) else {
+                continue;
+            };
+            let cause = format!("it has not run on the present {} {data}", noun(&data));
+            if dependencies::is_awaited(&tx.view, &service) {
+                let update = ServiceUpdate {
+                    spec: &service.spec,
+                    force: true,
+                };
+                service::apply_update(tx, &service, &update, Some(self.spec))?;
+                change.action = StackAction::Update;
+                change.details.push(format!("runs again, since {cause}"));
+            } else if service.spec.mode.is_job() {
+                change
+                    .details
+                    .push(format!("{cause}; `shoal job run {name}` runs it again"));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -71,13 +118,6 @@ pub(super) fn skip_in_rollback(
         }
     }
     skipped
-}
-
-/// Returns whether the service has run to its end, with at least one task.
-pub(super) fn has_completed(view: &StoreView, service: &Service) -> bool {
-    !service.is_scheduled()
-        && service.spec.mode.replicas() != Some(0)
-        && dependencies::is_complete(view, service)
 }
 
 /// Returns whether no recorded task of the service had to be stopped after it had started.

@@ -11,6 +11,7 @@ use crate::{
         OperationVolume, RestorePoint, Service, StaleCopy, StaleReason, VolumeNode, VolumeOperation,
         WallTime,
     },
+    plan::dependencies::completion,
     request::{
         rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
@@ -18,7 +19,7 @@ use crate::{
     },
     store::resolve,
 };
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 /// An operation fails if this many leaders have begun it. It may be what brings them down.
 const MAX_ATTEMPTS: u32 = 5;
@@ -103,13 +104,33 @@ pub(in crate::request) fn advance(
         OperationProgress::Complete { backups, warning } => {
             set_stalled(tx, &operation, false);
             complete(tx, &mut operation, backups)?;
-            (operation.step, operation.error) = (OperationStep::Completed, one_line(warning));
+            let warnings = [warning.clone(), outdate_migrations(tx, &operation)];
+            let warnings = Vec::from_iter(warnings.into_iter().filter(|text| !text.is_empty()));
+            (operation.step, operation.error) = (OperationStep::Completed, one_line(&warnings.join("; ")));
         }
         OperationProgress::Fail { error } => fail(tx, &mut operation, error),
         OperationProgress::Discarded => operation.staged = false,
     }
     tx.put(operation);
     Ok(())
+}
+
+/// Records that no migration has run on the data of a completed restore. Returns a warning, or an empty string.
+fn outdate_migrations(tx: &mut Transaction<'_>, operation: &VolumeOperation) -> String {
+    if operation.kind != OperationKind::Restore {
+        return String::new();
+    }
+    let mut migrations = BTreeSet::new();
+    for volume in &operation.volumes {
+        migrations.extend(completion::migrations_on(tx.base(), &volume.name));
+        for revision in completion::forget_data(&tx.view, &volume.name) {
+            tx.put(revision);
+        }
+    }
+    match Vec::from_iter(migrations).join(", ") {
+        names if names.is_empty() => names,
+        names => format!("the restored data may lack the changes of {names}; the next deploy repeats them"),
+    }
 }
 
 /// Ends the backup that follows a restore, so that it does not block the user's next attempt. It stays due.

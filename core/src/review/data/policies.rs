@@ -133,9 +133,8 @@ fn of_mount(
     }
     // Only its identity makes a folder data that Shoal has not created.
     let lacks_identity = view.version() < format::DATA_IDENTITIES && !survey.project_paths.contains(name);
-    (lacks_identity && !existing.is_empty()).then(|| {
-        format!("{subject} is not backed up until the cluster's upgrade is finalised; run `shoal cluster finalize`")
-    })
+    (lacks_identity && !existing.is_empty())
+        .then(|| format!("{subject} is not backed up until all managers are upgraded"))
 }
 
 fn not_on_disk(name: &str, reason: &str) -> String {

@@ -6,13 +6,13 @@
 
 use super::{
     AUTOMATION, BACKUPS, DATA_IDENTITIES, DOCKER_SPECS, ENCRYPTED_NETWORKS, FAILED_REVISIONS, HEALTH,
-    HOST_PATHS, MODEL_VERSION, NEXT_KEYS, ROLES, ROUTES, VOLUME_NODES,
+    HOST_PATHS, MODEL_VERSION, NEXT_KEYS, OUTCOMES, ROLES, ROUTES, TYPED_REASONS, VOLUME_NODES,
 };
 use crate::{
     model::{
         Backup, BackupStatus, Cluster, ClusterStatus, ClusterVolume, HostCertificate, Network, NetworkStatus,
-        Node, NodeDescription, NodeEncryption, NodeStatus, OperationVolume, Revision, Service, Stack,
-        StackRevision, Task, TaskStatus, UpdateStatus, VolumeOperation, VolumeReplica,
+        Node, NodeDescription, NodeEncryption, NodeProblem, NodeStatus, OperationVolume, Revision, Service,
+        Stack, StackRevision, Task, TaskStatus, UpdateStatus, VolumeOperation, VolumeReplica, Wait,
     },
     store::{ENTRY_VERSION, Object},
 };
@@ -122,7 +122,7 @@ impl Format {
             engine_labels: _,
             address: _,
             routes: _,
-            problems: _,
+            problems,
             volumes,
             encryption,
             paths,
@@ -150,6 +150,14 @@ impl Format {
         self.since(DATA_IDENTITIES, data);
         self.since(DATA_IDENTITIES, released_data);
         self.since(HEALTH, conditions);
+        for NodeProblem {
+            what: _,
+            remedy: _,
+            kind,
+        } in problems
+        {
+            self.since(TYPED_REASONS, kind);
+        }
     }
 
     fn service(self, service: &mut Service) {
@@ -182,7 +190,9 @@ impl Format {
                 monitor_until: _,
                 canary,
                 moved_routes,
+                rollback_origin,
             } = update;
+            self.since(OUTCOMES, rollback_origin);
             self.since(ROUTES, canary);
             self.since(ROUTES, moved_routes);
         }
@@ -198,7 +208,11 @@ impl Format {
             payloads: _,
             docker_spec,
             publish_from: _,
+            outcome,
+            completion,
         } = revision;
+        self.since(OUTCOMES, outcome);
+        self.since(OUTCOMES, completion);
         self.since(DOCKER_SPECS, docker_spec);
     }
 
@@ -218,7 +232,7 @@ impl Format {
             not_before: _,
             sequence: _,
             restarts: _,
-            wait: _,
+            wait,
             stop: _,
             run,
         } = task;
@@ -233,7 +247,18 @@ impl Format {
             at: _,
             wall: _,
             started: _,
+            reason,
         } = status;
+        self.since(TYPED_REASONS, reason);
+        if let Some(Wait {
+            code: _,
+            since: _,
+            detail: _,
+            cause,
+        }) = wait
+        {
+            self.since(TYPED_REASONS, cause);
+        }
         self.since(AUTOMATION, run);
     }
 
@@ -244,7 +269,9 @@ impl Format {
             spec: _,
             revision: _,
             history,
+            deployed,
         } = stack;
+        self.since(OUTCOMES, deployed);
         for revision in history {
             let StackRevision {
                 number: _,

@@ -34,6 +34,8 @@ fn log_without_networks(ids: &mut IdGen) -> RestoredState {
         payloads: Vec::new(),
         docker_spec: String::new(),
         publish_from: Vec::new(),
+        outcome: Default::default(),
+        completion: None,
     };
     let service = Service {
         id: service,

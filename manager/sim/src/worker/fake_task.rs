@@ -12,8 +12,8 @@ use crate::{
 use shoal_core::{
     data::volumes::writers::{self, Writer},
     model::{
-        CONTAINER_LOST, DesiredState, RUN_OF, RestartCondition, ServiceId, Slot, TaskId, TaskState,
-        TaskStatus, Timestamp, Wait, WaitCode, WallTime,
+        DesiredState, RUN_OF, RestartCondition, ServiceId, Slot, TaskId, TaskState, TaskStatus, Timestamp,
+        Wait, WaitCode, WallTime, reason_texts::CONTAINER_LOST,
     },
     plan::dispatcher::{TaskAssignment, TaskReport},
 };
@@ -253,11 +253,14 @@ impl FakeTask {
                 at: Timestamp::ZERO,
                 wall: WallTime(i64::try_from(now).unwrap_or(0)),
                 started: None,
+                reason: (self.state == TaskState::Failed && self.was_lost)
+                    .then_some(shoal_core::model::TaskReason::ContainerLost),
             },
             wait: self.current_network_wait().or(wait).map(|code| Wait {
                 code,
                 since: Timestamp::ZERO,
                 detail: self.blocker.as_ref().map(TaskId::to_string).unwrap_or_default(),
+                cause: None,
             }),
         }
     }

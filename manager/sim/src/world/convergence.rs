@@ -159,6 +159,7 @@ impl World {
 }
 
 fn check_service(view: &StoreView, service: &Service) -> Result<(), String> {
+    crate::outcomes::check_converged(view, service)?;
     let name = &service.spec.name;
     let live: Vec<&Task> = view
         .tasks_of_service(&service.id)

@@ -1,7 +1,6 @@
 //! Upgrades a cluster from the last release one machine at a time, and plays the daemons that announce their managers.
 //!
-//! A member of the last release runs today's code but may not write or apply a newer entry format. Such a worker reports no
-//! identities of data.
+//! A member of the last release runs today's code but may not write or apply a newer entry format.
 
 use super::{ADMINISTRATOR, World};
 use crate::{
@@ -15,7 +14,10 @@ use shoal_core::{
     model::{IdGen, ManagerStatus, NodeId, Role},
     plan::upgrade,
     request::Request,
-    store::{ENTRY_VERSION, StoreView, format::PREVIOUS_RELEASE},
+    store::{
+        ENTRY_VERSION, StoreView,
+        format::{PREVIOUS_RELEASE, TRUST},
+    },
 };
 
 /// Members may go back to the last release until the first time. Finalisation is requested from the second.
@@ -37,7 +39,7 @@ impl World {
             match may_finalise && self.rng.chance(300) {
                 _ if self.faults_stopped => None,
                 true => Some(Request::FinalizeUpgrade),
-                false if !upgrade::is_pending(&view) && self.rng.chance(700) => {
+                false if view.version() >= TRUST && self.rng.chance(700) => {
                     Some(crate::trust::request(&view, &mut self.rng))
                 }
                 false => administrator::request(&view, &mut self.rng),

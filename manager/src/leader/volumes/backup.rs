@@ -9,8 +9,8 @@ use shoal_api::v1::{self, data_job::Action, data_job_event::Event};
 use shoal_core::{
     data::volumes::{backups, history::History},
     model::{Backup, BackupPolicy, Consistency, OperationStep, OperationVolume},
-    plan::upgrade,
     request::OperationProgress,
+    store::format,
 };
 
 impl Attempt<'_> {
@@ -19,7 +19,7 @@ impl Attempt<'_> {
         let mut histories = Vec::new();
         for volume in volumes {
             let (mut history, listed) = self.read_history(volume).await?;
-            if upgrade::is_pending(&self.runner.handle.view())
+            if self.runner.handle.view().version() < format::DATA_IDENTITIES
                 && let Some(data) = self.jobs.reported_identity(node, &volume.name).await?
             {
                 history = history.of_reported_data(data, &listed);

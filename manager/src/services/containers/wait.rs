@@ -11,7 +11,7 @@ use shoal_api::{
 use shoal_core::{
     model::{
         Service, ServiceId, Task, TaskState, TaskStatus,
-        containers::{ContainerPhase, has_run, state},
+        containers::{ContainerPhase, state},
     },
     store::{Event, EventKind, Object, StoreView},
 };
@@ -94,12 +94,12 @@ async fn follow(
 /// Returns whether a task's process has exited or failed to start. A task that was stopped before its start
 /// only prepared the container's files.
 fn has_exited(status: &TaskStatus) -> bool {
-    status.state.is_terminal() && (has_run(status) || status.state != TaskState::Shutdown)
+    status.state.is_terminal() && (status.has_run() || status.state != TaskState::Shutdown)
 }
 
 /// Returns whether a task is a run of its container, which an exit code belongs to.
 fn is_run(task: &Task) -> bool {
-    has_run(&task.status) || has_exited(&task.status)
+    task.status.has_run() || has_exited(&task.status)
 }
 
 fn latest_run(view: &StoreView, container: &ServiceId) -> u64 {
@@ -123,7 +123,7 @@ impl ObservedContainer {
                 let own = service.spec.own.as_ref();
                 let earlier = own.map_or(0, |own| own.earlier_tasks);
                 let newest = task.filter(|task| task.sequence > earlier);
-                newest.is_some_and(|task| has_run(&task.status) || ended)
+                newest.is_some_and(|task| task.status.has_run() || ended)
             }
             Condition::NotRunning => {
                 matches!(state.phase, ContainerPhase::Created | ContainerPhase::Exited)
@@ -163,7 +163,7 @@ impl ObservedContainer {
         container.exit_code = status.exit_code;
         container.error = status.error.clone().unwrap_or_default();
         container.task = Some(task.clone().into());
-        if container.started_at == 0 && has_run(status) {
+        if container.started_at == 0 && status.has_run() {
             container.started_at = status.wall.0;
         }
         if status.state.is_terminal() {

@@ -69,7 +69,8 @@ impl ControlService {
             response
                 .settings
                 .extend(message.mirrors.keys().map(|name| v1::StackSettingChange {
-                    subject: format!("mirror of volume {name}"),
+                    subject: format!("{}{name}", shoal_core::model::reason_texts::MIRROR_SUBJECT),
+                    mirror: Some(name.clone()),
                     ..Default::default()
                 }));
         }

@@ -171,6 +171,7 @@ fn revision_summary(before: Option<&Arc<Revision>>, revision: &Revision) -> v1::
     v1::RevisionSummary {
         number: revision.key.number,
         meta: Some(revision.meta.into()),
+        outcome: v1::Outcome::from(revision.outcome).into(),
         image: container.image.clone(),
         image_digest: container.image_digest.clone(),
         changes: before.map_or_else(Vec::new, |before| {

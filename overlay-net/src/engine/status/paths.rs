@@ -140,7 +140,10 @@ fn degraded_problem((node, defect): (IpAddr, Defect)) -> Problem {
             "use node label constraints to keep services that communicate heavily on nearby nodes",
         ),
     };
-    Problem::new(&description, remedy)
+    Problem {
+        is_distance: matches!(defect, Defect::Slow),
+        ..Problem::new(&description, remedy)
+    }
 }
 
 fn path_mtu_problem(node: IpAddr, [max, mtu]: [u32; 2]) -> Problem {

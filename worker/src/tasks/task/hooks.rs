@@ -63,7 +63,10 @@ impl TaskMachine {
                         self.start_health_checks(now);
                     }
                     Err(failure) => {
-                        self.failing = Some(failure.message);
+                        self.failing = Some(super::StopCause {
+                            error: failure.message,
+                            is_unhealthy: false,
+                        });
                         self.fail(now);
                     }
                 }

@@ -7,7 +7,7 @@ use super::origin::Origin;
 use crate::tasks::health::{HealthPlan, ProbeResult};
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::{Exit, Signal};
-use shoal_core::model::{DesiredState, HealthCheck, TaskState, WaitCode, WallTime};
+use shoal_core::model::{DesiredState, HealthCheck, TaskReason, TaskState, WaitCode, WallTime, reason_texts};
 use std::time::{Duration, Instant};
 
 /// An event that the state machine handles.
@@ -137,6 +137,19 @@ impl Failure {
     }
 }
 
+/// The failure for which a task that should run is being stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StopCause {
+    pub error: String,
+    pub is_unhealthy: bool,
+}
+
+impl StopCause {
+    pub(super) fn reason(&self) -> Option<TaskReason> {
+        self.is_unhealthy.then_some(TaskReason::Unhealthy)
+    }
+}
+
 /// A failure to create a container's network interfaces or DNS names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttachFailure {
@@ -180,6 +193,8 @@ pub struct Report {
     pub created: Option<WallTime>,
     #[serde(default)]
     pub hooks: HooksRun,
+    #[serde(default)]
+    pub reason: Option<TaskReason>,
 }
 
 /// The last kind of hooks that has completed in this attempt, so that a later daemon does not rerun them.
@@ -210,7 +225,14 @@ impl Report {
             at: None,
             created: None,
             hooks,
+            reason: None,
         }
+    }
+
+    /// Returns the reason for the state, also if an older release has stored the report.
+    pub(crate) fn reason(&self) -> Option<TaskReason> {
+        self.reason
+            .or_else(|| reason_texts::task_reason(self.state, &self.message, self.error.as_deref()))
     }
 
     pub(super) fn next_attempt(&mut self) {
@@ -225,6 +247,7 @@ impl Report {
             at: None,
             created: None,
             hooks: HooksRun::default(),
+            reason: None,
         };
     }
 }

@@ -4,10 +4,10 @@
 //! has rebooted.
 
 use super::io::{Connectivity, HooksRun, Output, Report, StartedProcess, Step};
-use super::{Failure, Phase, TaskMachine, TaskOutcome};
+use super::{Phase, StopCause, TaskMachine, TaskOutcome};
 use crate::tasks::assignment::AssignedTask;
 use shoal_agent_runtime::{Exit, ExitReason};
-use shoal_core::model::{CONTAINER_LOST, DesiredState, STOPPED_WITH_NODE, TaskState, WaitCode};
+use shoal_core::model::{DesiredState, TaskReason, TaskState, WaitCode};
 use std::time::Instant;
 
 /// The state from which a task is started or resumed.
@@ -26,7 +26,7 @@ pub enum Origin {
         /// Whether the task was reported as running.
         was_running: bool,
         /// The failure for which the task was being stopped.
-        failing: Option<String>,
+        failing: Option<StopCause>,
         hooks: HooksRun,
         container: ExistingContainer,
     },
@@ -42,11 +42,12 @@ pub enum ExistingContainer {
 
 /// Returns the failure for which a task that should run was being stopped, according to its last report. Such
 /// a task must not get connections again just because the daemon restarted.
-pub fn pending_failure(task: &AssignedTask, last: Option<&Report>) -> Option<String> {
+pub fn pending_failure(task: &AssignedTask, last: Option<&Report>) -> Option<StopCause> {
     let last = last.filter(|last| last.wait == Some(WaitCode::Stopping) && !last.state.is_terminal())?;
-    (task.desired < DesiredState::Shutdown).then(|| {
-        let reason = last.error.clone();
-        reason.unwrap_or_else(|| "it was being stopped when the daemon was restarted".to_owned())
+    (task.desired < DesiredState::Shutdown).then(|| StopCause {
+        error: (last.error.clone())
+            .unwrap_or_else(|| "it was being stopped when the daemon was restarted".to_owned()),
+        is_unhealthy: last.reason() == Some(TaskReason::Unhealthy),
     })
 }
 
@@ -90,8 +91,9 @@ pub fn origin(
             at: None,
             created: None,
             hooks: HooksRun::default(),
+            reason: None,
         }),
-        None if last.is_some_and(|it| it.message == STOPPED_WITH_NODE) => Origin::Stopped {
+        None if last.is_some_and(|last| last.reason() == Some(TaskReason::NodeShutdown)) => Origin::Stopped {
             attempt,
             exit_code: last.and_then(|it| it.exit_code),
         },
@@ -125,11 +127,8 @@ impl TaskMachine {
                 self.end(TaskOutcome::stopped_with_node(exit_code), now);
             }
             Origin::Lost { .. } => {
-                let failure = Failure::new(format!(
-                    "{CONTAINER_LOST}: the node was restarted, or its run directory was cleared"
-                ));
                 self.in_place.mark_lost();
-                self.end(TaskOutcome::failed(&failure), now);
+                self.end(TaskOutcome::lost(), now);
             }
             Origin::Adopted {
                 was_running,

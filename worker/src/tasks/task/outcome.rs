@@ -2,11 +2,12 @@
 //!
 //! Pure. An out-of-memory kill is reported with the limit that was hit, and a signal by its name.
 
-use super::io::{Failure, Report};
+use super::io::{Failure, Report, StopCause};
 use crate::clock::to_wall;
 use shoal_agent_runtime::{Exit, ExitReason, Signal};
 use shoal_core::model::{
-    Bytes, KILLED_BY_USER, OUT_OF_MEMORY, STOPPED_WITH_NODE, TaskState, UNHEALTHY, WallTime,
+    Bytes, TaskReason, TaskState, WallTime,
+    reason_texts::{CONTAINER_LOST, KILLED_BY_USER, OUT_OF_MEMORY, STOPPED_WITH_NODE, UNHEALTHY},
 };
 
 /// Maximum number of characters of a failed health check's output in the task's error.
@@ -17,6 +18,7 @@ const MAX_OUTPUT_CHARS: usize = 512;
 pub(super) struct TaskOutcome {
     state: TaskState,
     message: &'static str,
+    reason: Option<TaskReason>,
     error: Option<String>,
     exit_code: Option<i32>,
     /// When the process exited, if it did.
@@ -29,6 +31,7 @@ impl TaskOutcome {
         Self {
             state: TaskState::Shutdown,
             message: "stopped",
+            reason: None,
             error: None,
             exit_code: exit.map(|exit| exit.code),
             at: exit.map(|exit| to_wall(exit.at)),
@@ -38,6 +41,7 @@ impl TaskOutcome {
     pub(super) fn stopped_with_node(exit_code: Option<i32>) -> Self {
         Self {
             message: STOPPED_WITH_NODE,
+            reason: Some(TaskReason::NodeShutdown),
             exit_code,
             ..Self::shutdown(None)
         }
@@ -48,32 +52,44 @@ impl TaskOutcome {
         Self {
             state: TaskState::Rejected,
             message: "could not be prepared",
+            reason: None,
             error: Some(failure.message.clone()),
             exit_code: failure.exit_code,
             at: None,
         }
     }
 
-    /// The task could not be started, or was lost.
+    /// The task could not be started.
     pub(super) fn failed(failure: &Failure) -> Self {
         Self {
             state: TaskState::Failed,
             message: "failed",
+            reason: None,
             error: Some(failure.message.clone()),
             exit_code: failure.exit_code,
             at: None,
         }
     }
 
+    /// The task's container has disappeared while no daemon ran.
+    pub(super) fn lost() -> Self {
+        let error = format!("{CONTAINER_LOST}: the node was restarted, or its run directory was cleared");
+        Self {
+            reason: Some(TaskReason::ContainerLost),
+            ..Self::failed(&Failure::new(error))
+        }
+    }
+
     /// The task was stopped because of a failure.
-    pub(super) fn stopped_for(exit: &Exit, reason: &str) -> Self {
+    pub(super) fn stopped_for(exit: &Exit, cause: &StopCause) -> Self {
         Self {
             state: TaskState::Failed,
-            message: match reason.starts_with(UNHEALTHY) {
+            message: match cause.is_unhealthy {
                 true => UNHEALTHY,
                 false => "failed",
             },
-            error: Some(reason.to_owned()),
+            reason: cause.reason(),
+            error: Some(cause.error.clone()),
             exit_code: Some(exit.code),
             at: Some(to_wall(exit.at)),
         }
@@ -85,6 +101,7 @@ impl TaskOutcome {
             return Self {
                 state: TaskState::Complete,
                 message: "finished",
+                reason: None,
                 error: None,
                 exit_code: Some(0),
                 at: Some(to_wall(exit.at)),
@@ -97,6 +114,7 @@ impl TaskOutcome {
         Self {
             state: TaskState::Failed,
             message: "failed",
+            reason: (exit.reason == ExitReason::Exited && exit.oom_killed).then_some(TaskReason::OutOfMemory),
             error: Some(error),
             exit_code: Some(exit.code),
             at: Some(to_wall(exit.at)),
@@ -107,16 +125,17 @@ impl TaskOutcome {
     pub(super) fn killed_by_user(self) -> Self {
         Self {
             message: KILLED_BY_USER,
+            reason: Some(TaskReason::KilledByUser),
             ..self
         }
     }
 
     /// Returns whether the task ended without being asked to stop.
     pub(super) fn is_unrequested(&self) -> bool {
-        if self.message == STOPPED_WITH_NODE {
+        if self.reason == Some(TaskReason::NodeShutdown) {
             return true;
         }
-        self.message != KILLED_BY_USER
+        self.reason != Some(TaskReason::KilledByUser)
             && matches!(
                 self.state,
                 TaskState::Complete | TaskState::Failed | TaskState::Rejected
@@ -130,6 +149,7 @@ impl TaskOutcome {
     pub(super) fn write(self, report: &mut Report) {
         report.state = self.state;
         self.message.clone_into(&mut report.message);
+        report.reason = self.reason;
         report.error = self.error;
         report.exit_code = self.exit_code;
         report.wait = None;

@@ -3,11 +3,15 @@
 //! A task with a health check is `running` once it has been healthy, and is stopped when it becomes
 //! unhealthy. A standalone container only reports its health, as in Docker.
 
+use super::StopCause;
 use super::outcome::describe_unhealthy;
 use super::{ImageFacts, Output, Phase, StartedProcess, Step, TaskMachine};
 use crate::tasks::health::{Health, HealthPlan, HealthStatus, ProbeResult};
 use shoal_agent_runtime::Signal;
-use shoal_core::model::{HEALTHY, TaskState, UNHEALTHY, WaitCode};
+use shoal_core::model::{
+    TaskReason, TaskState, WaitCode,
+    reason_texts::{HEALTHY, UNHEALTHY},
+};
 use std::time::{Duration, Instant};
 
 /// Docker's default, used if the service specifies none.
@@ -37,17 +41,13 @@ impl TaskMachine {
         } else {
             HealthStatus::Starting
         };
-        if self.failing.is_some() {
+        if let Some(cause) = self.failing.clone() {
             let state = match self.was_running {
                 true => TaskState::Running,
                 false => TaskState::Starting,
             };
-            self.report.error.clone_from(&self.failing);
-            self.set_status(
-                state,
-                stopping_message(self.failing.as_deref()),
-                Some(WaitCode::Stopping),
-            );
+            self.report.error = Some(cause.error.clone());
+            self.set_status(state, stopping_message(&cause), Some(WaitCode::Stopping));
             return self.fail(now);
         }
         let started = self.started.unwrap_or(now);
@@ -126,16 +126,31 @@ impl TaskMachine {
         let before = health.verdict();
         let after = health.handle(probe, now);
         if after == HealthStatus::Unhealthy && !self.task.own {
-            self.failing = Some(describe_unhealthy(health.last_output()));
+            self.failing = Some(StopCause {
+                error: describe_unhealthy(health.last_output()),
+                is_unhealthy: true,
+            });
             return self.fail(now);
         }
         match after {
             _ if before == after => {}
             _ if !self.task.own || self.port_taken.is_some() => self.report_up(),
-            // The managers derive a standalone container's health events from this message.
-            HealthStatus::Unhealthy => self.set_status(TaskState::Running, UNHEALTHY, None),
+            // The managers derive a standalone container's health events from this reason.
+            HealthStatus::Unhealthy => {
+                self.set_status_with_reason(
+                    TaskState::Running,
+                    UNHEALTHY,
+                    None,
+                    Some(TaskReason::CheckFailing),
+                );
+            }
             HealthStatus::Healthy | HealthStatus::Starting => {
-                self.set_status(TaskState::Running, HEALTHY, None);
+                self.set_status_with_reason(
+                    TaskState::Running,
+                    HEALTHY,
+                    None,
+                    Some(TaskReason::CheckPassing),
+                );
             }
         }
     }
@@ -158,10 +173,11 @@ impl TaskMachine {
 
     pub(super) fn stop(&mut self, now: Instant) {
         let grace = self.task.spec.container.stop_grace.unwrap_or(DEFAULT_GRACE);
-        if let Some(reason) = self.failing.clone() {
+        if let Some(cause) = self.failing.clone() {
             // Store the failure before signalling. After a crash the task would otherwise look healthy.
-            stopping_message(Some(&reason)).clone_into(&mut self.report.message);
-            self.report.error = Some(reason);
+            stopping_message(&cause).clone_into(&mut self.report.message);
+            self.report.reason = cause.reason();
+            self.report.error = Some(cause.error);
             self.report.wait = Some(WaitCode::Stopping);
             self.post(true);
         } else {
@@ -180,9 +196,9 @@ impl TaskMachine {
 }
 
 /// Returns the status message for a failed task that is being stopped.
-fn stopping_message(reason: Option<&str>) -> &'static str {
-    match reason {
-        Some(reason) if reason.starts_with(UNHEALTHY) => "unhealthy, stopping",
-        Some(_) | None => "failed, stopping",
+fn stopping_message(cause: &StopCause) -> &'static str {
+    match cause.is_unhealthy {
+        true => "unhealthy, stopping",
+        false => "failed, stopping",
     }
 }

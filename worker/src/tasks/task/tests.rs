@@ -533,7 +533,7 @@ fn unrequested_stop_is_remembered() {
         error: Some("unhealthy: refused".to_owned()),
         ..Report::new(&Origin::Fresh)
     };
-    let why = |task: &AssignedTask, last: &Report| pending_failure(task, Some(last));
+    let why = |task: &AssignedTask, last: &Report| pending_failure(task, Some(last)).map(|cause| cause.error);
     assert_eq!(why(&assigned(1), &last).as_deref(), Some("unhealthy: refused"));
     let mut stopped = assigned(1);
     stopped.desired = DesiredState::Shutdown;

@@ -184,6 +184,8 @@ fn revision(service: &Service) -> Revision {
         payloads: Vec::new(),
         docker_spec: String::new(),
         publish_from: Vec::new(),
+        outcome: Default::default(),
+        completion: None,
     }
 }
 
@@ -592,7 +594,7 @@ fn tasks_of_a_node_that_is_down_leave_the_tables_of_all_others() {
     let wait = Some(crate::plan::waiting::wait(
         &task,
         WaitCode::NoReadyNode,
-        NODE_DOWN,
+        reason_texts::NODE_DOWN,
         Timestamp::ZERO,
     ));
     world.apply(vec![Task { wait, ..task.clone() }.into()]);

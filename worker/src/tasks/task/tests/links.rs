@@ -125,7 +125,10 @@ fn resumes_stop_of_unhealthy_task() {
     let found = |container| Origin::Adopted {
         attempt: 0,
         was_running: true,
-        failing: Some("unhealthy: refused".to_owned()),
+        failing: Some(StopCause {
+            error: "unhealthy: refused".to_owned(),
+            is_unhealthy: true,
+        }),
         hooks: HooksRun::default(),
         container,
     };

@@ -99,6 +99,7 @@ fn ended(number: u32) -> TaskAssignment {
         at: Timestamp::ZERO,
         wall: WallTime(0),
         started: None,
+        reason: None,
     };
     TaskAssignment {
         awaits_report: false,

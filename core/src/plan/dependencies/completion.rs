@@ -1,0 +1,105 @@
+//! Ties the completion of a migration to the data on which it ran.
+//!
+//! That data is what the migration and its dependencies mount writable. The planner records it with the revision, a restore
+//! removes its volumes from the record, and a deploy compares the record with the data that the services will have.
+
+use super::{is_awaited, is_complete, transitive};
+use crate::{
+    data::volumes::{self, identity, writers::writable_mounts},
+    model::{Completion, Revision, Service, Slot, UsedData, templates},
+    store::StoreView,
+};
+use std::collections::BTreeMap;
+
+/// Returns whether the service has run to its end, with at least one task.
+pub(crate) fn has_completed(view: &StoreView, service: &Service) -> bool {
+    !service.is_scheduled() && service.spec.mode.replicas() != Some(0) && is_complete(view, service)
+}
+
+/// Returns the data that the service's tasks can change. If neither it nor a dependency mounts any, it may reach any service
+/// of its stack through the network.
+pub(crate) fn of(view: &StoreView, service: &Service) -> Completion {
+    let dependencies = transitive(view, service);
+    let dependencies = dependencies.iter().filter_map(|name| view.service_by_name(name));
+    let mut data = written_by(view, dependencies.map(AsRef::as_ref).chain([service]));
+    if data.is_empty() {
+        let stack = service
+            .stack
+            .iter()
+            .flat_map(|stack| view.services_of_stack(stack));
+        data = written_by(view, stack.map(AsRef::as_ref));
+    }
+    Completion { data }
+}
+
+/// Returns the name of data that a completed service has `after` a deploy, and on which it has not run.
+pub(crate) fn unseen_data(before: &StoreView, after: &StoreView, service: &Service) -> Option<String> {
+    let stored = before.revision(&service.revision_key())?.completion.clone();
+    // Older entry formats have no record, so only the changes of this deploy are known.
+    let seen = stored.or_else(|| Some(of(before, before.service(&service.id)?)))?;
+    let is_seen = |data: &UsedData| {
+        let found = seen.data.binary_search_by(|old| old.name.cmp(&data.name));
+        let old = found.ok().and_then(|index| seen.data.get(index));
+        old.is_some_and(|old| old.id.is_none() || old.id == data.id)
+    };
+    let mut data = of(after, service).data.into_iter();
+    data.find(|data| !is_seen(data)).map(|data| data.name)
+}
+
+/// Returns the revisions that have completed on the volume or folder, without it in their records.
+pub(crate) fn forget_data(view: &StoreView, name: &str) -> Vec<Revision> {
+    let overlaps = |data: &UsedData| data.overlaps(name);
+    let mut changed = Vec::new();
+    for revision in view.revisions() {
+        if let Some(completion) = &revision.completion
+            && completion.data.iter().any(overlaps)
+        {
+            let data = completion
+                .data
+                .iter()
+                .filter(|data| !overlaps(data))
+                .cloned()
+                .collect();
+            changed.push(Revision {
+                completion: Some(Completion { data }),
+                ..Revision::clone(revision)
+            });
+        }
+    }
+    changed
+}
+
+/// Returns the names of the completed migrations whose data includes the volume or folder.
+pub(crate) fn migrations_on<'a>(view: &'a StoreView, name: &str) -> Vec<&'a str> {
+    let is_affected = |service: &&Service| {
+        let revision = view.revision(&service.revision_key());
+        revision.is_some_and(|revision| revision.completion.is_some())
+            && is_awaited(view, service)
+            && of(view, service).data.iter().any(|data| data.overlaps(name))
+    };
+    let services = view.services().map(AsRef::as_ref).filter(is_affected);
+    services.map(|service| service.spec.name.as_str()).collect()
+}
+
+/// Returns the data that the first replica of each service mounts writable.
+fn written_by<'a>(view: &StoreView, services: impl Iterator<Item = &'a Service>) -> Vec<UsedData> {
+    let (slot, mut found) = (Slot::Replica(1), BTreeMap::new());
+    for service in services.filter(|service| volumes::writers::writes(&service.spec.task.container)) {
+        let locations = match service.spec.mode.is_global() {
+            true => Vec::new(),
+            false => volumes::locations_of_slot(view, service, &slot, &service.spec.task),
+        };
+        let node = locations.first().and_then(|location| view.node(&location.node));
+        for (name, _) in writable_mounts(&service.spec.task.container) {
+            let expanded = templates::volume_name(view, (&service.id, &slot), None, name);
+            let name = expanded.unwrap_or_else(|| name.to_owned());
+            let id = node.and_then(|node| identity::of(node, &name)).cloned();
+            let known: &mut Option<_> = found.entry(name).or_default();
+            *known = known.take().or(id);
+        }
+    }
+    found
+        .into_iter()
+        .map(|(name, id)| UsedData { name, id })
+        .collect()
+}

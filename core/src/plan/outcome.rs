@@ -1,0 +1,154 @@
+//! Stores a revision's outcome while the tasks that show it still exist. Rollbacks and a stack's history read it.
+//!
+//! The planner calls [`observe_slot`] before it reconciles a slot, which may delete tasks, and [`reconcile`] when a slot
+//! may have proven the revision. Only [`record`] writes an outcome.
+
+mod inference;
+
+use crate::{
+    model::{
+        Mode, Outcome, RestartCondition, Revision, Service, Slot, Task, TaskState, Timestamp, UpdateState,
+    },
+    plan::{
+        dependencies::{self, completion},
+        draft::Draft,
+        orchestrator::{job::JobSlots, tasks::is_live},
+        restart,
+    },
+    store::{StoreView, format},
+};
+use std::sync::Arc;
+
+/// Returns whether the service's current revision counts as having run. If its outcome is unknown, because it is being
+/// replaced early or the entry format is old, the present tasks decide.
+pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
+    let stored = view.revision(&service.revision_key());
+    match stored.map_or(Outcome::Unproven, |revision| revision.outcome) {
+        Outcome::Good => true,
+        Outcome::Failed => false,
+        Outcome::Unproven => inference::looks_well(view, service),
+    }
+}
+
+/// Stores a failure of the slot's tasks. Returns when to call [`reconcile`], if the slot may prove the revision.
+pub(crate) fn observe_slot(draft: &mut Draft<'_>, service: &Service, slot: &Slot) -> Option<Timestamp> {
+    let outcome = tracked_revision(draft.view(), service)?.outcome;
+    let tasks = draft.view().tasks_of_slot(&service.id, slot);
+    let tasks = Vec::from_iter(tasks.filter(|task| task.revision == service.revision));
+    if outcome == Outcome::Good {
+        return tasks
+            .iter()
+            .any(|task| has_completed(service, task))
+            .then_some(draft.now);
+    }
+    // A change of any slot can complete a global service, or remove the last old task of a paused update.
+    let due = match service.spec.mode.is_global() || is_paused(service) {
+        true => Some(draft.now),
+        false => tasks.iter().filter_map(|task| proven_at(service, task)).min(),
+    };
+    if tasks.iter().any(|task| has_failed(service, task)) {
+        record(draft, service, Outcome::Failed);
+    }
+    due
+}
+
+/// Stores that the current revision is good or has completed, if its tasks show that. Returns when they may.
+pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, job: &JobSlots) -> Option<Timestamp> {
+    let view = draft.view();
+    let revision = tracked_revision(view, service)?;
+    let is_one_run = service.spec.mode.is_job() && !service.is_scheduled();
+    if matches!(service.spec.mode, Mode::ReplicatedJob { .. }) && is_one_run && !job.is_idle(view, service) {
+        return None;
+    }
+    if revision.completion.is_none() && may_end(service) && completion::has_completed(view, service) {
+        let completion = service.stack.as_ref().map(|_| completion::of(view, service));
+        draft.put_revision(Revision {
+            completion,
+            ..Revision::clone(revision)
+        });
+        record(draft, service, Outcome::Good);
+        return None;
+    }
+    if revision.outcome == Outcome::Good || is_one_run {
+        return None;
+    }
+    let due = good_at(view, service)?;
+    if due > draft.now {
+        return Some(due);
+    }
+    // A migration proves nothing by running for a long time.
+    if service.is_scheduled() || !dependencies::is_awaited(view, service) {
+        record(draft, service, Outcome::Good);
+    }
+    None
+}
+
+/// Advances the outcome of the service's current revision.
+pub(crate) fn record(draft: &mut Draft<'_>, service: &Service, outcome: Outcome) {
+    let revision = tracked_revision(draft.view(), service);
+    if let Some(revision) = revision.filter(|revision| revision.outcome < outcome) {
+        draft.put_revision(Revision {
+            outcome,
+            ..Revision::clone(revision)
+        });
+    }
+}
+
+/// Returns the current revision, if its outcome can be stored and may be needed.
+fn tracked_revision<'a>(view: &'a StoreView, service: &Service) -> Option<&'a Arc<Revision>> {
+    let is_tracked = view.version() >= format::OUTCOMES && service.spec.own.is_none();
+    is_tracked.then(|| view.revision(&service.revision_key()))?
+}
+
+/// Returns when the present tasks prove the revision, if they keep running.
+fn good_at(view: &StoreView, service: &Service) -> Option<Timestamp> {
+    let tasks = view.tasks_of_service(&service.id);
+    match service.update.as_ref().map(|update| update.state) {
+        Some(UpdateState::Updating | UpdateState::RollingBack) => None,
+        // Restarts can bring every replica of a paused update to the new revision.
+        Some(UpdateState::Paused | UpdateState::RollbackPaused) => {
+            let mut live = tasks.filter(|task| is_live(task));
+            let latest = live.try_fold(None, |latest, task| {
+                Some(latest.max(Some(proven_at(service, task)?)))
+            });
+            latest.flatten().filter(|_| service.unpromoted_canary().is_none())
+        }
+        None | Some(UpdateState::Completed | UpdateState::RolledBack) => {
+            tasks.filter_map(|task| proven_at(service, task)).min()
+        }
+    }
+}
+
+/// Returns when a task of the current revision has completed or outlived the monitor period, or will have.
+fn proven_at(service: &Service, task: &Task) -> Option<Timestamp> {
+    if task.revision != service.revision {
+        return None;
+    }
+    if has_completed(service, task) {
+        return Some(task.status.at);
+    }
+    let due = task.status.started?.after(service.spec.update.monitor);
+    let lasts = match task.status.state.is_terminal() {
+        true => task.status.at > due,
+        false => is_live(task),
+    };
+    lasts.then_some(due)
+}
+
+fn has_failed(service: &Service, task: &Task) -> bool {
+    restart::ended_by_itself(task) && !restart::was_lost(task) && !has_completed(service, task)
+}
+
+fn has_completed(service: &Service, task: &Task) -> bool {
+    task.status.state == TaskState::Complete && may_end(service)
+}
+
+/// Returns whether exit code 0 is a success, and no reason for a restart.
+fn may_end(service: &Service) -> bool {
+    service.spec.mode.is_job() || service.spec.task.restart.condition != RestartCondition::Any
+}
+
+fn is_paused(service: &Service) -> bool {
+    let state = service.update.as_ref().map(|update| update.state);
+    matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
+}
