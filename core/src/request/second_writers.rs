@@ -150,14 +150,14 @@ fn rejection(stack: &Stack, extra: &str, rival: &str, data: &Path) -> Rejection 
     let noun = volumes::noun(&data);
     let (cause, remedy) = match stack.spec.services.values().any(|spec| spec.name == extra) {
         true => (
-            format!("the stack's file no longer gives it to {extra}"),
+            format!("the stack no longer gives it to {extra}"),
             format!(
                 "roll back the whole stack with `shoal stack rollback --prune {}`",
                 stack.spec.name
             ),
         ),
         false => (
-            format!("{extra} is not in the stack's file"),
+            format!("the stack no longer includes {extra}"),
             format!(
                 "deploy or roll back with --prune, or run `shoal service rm {extra}`; both keep the {noun}"
             ),

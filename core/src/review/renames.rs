@@ -53,8 +53,8 @@ pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
             similar.find_map(|new| Some((&new.spec.name, inherited_data(view, old, new)?)))
         {
             let message = format!(
-                "{name} runs the same program as {new}, and keeps writing to {data}; if {new} replaces it, run \
-                 `shoal service rm {name}` now, because two writers can corrupt a database"
+                "{name} runs the same program as {new}, and keeps writing to {data}; two writers can corrupt a database, so \
+                 if {new} replaces it, remove it with `shoal service rm {name}`, which keeps its data"
             );
             findings.push(FindingCode::SecondWriter.about(data, message));
         }
