@@ -64,7 +64,6 @@ use crate::{
     connect::{Connection, HostArgs},
 };
 use anyhow::Result;
-use clap::Parser as _;
 use shoal_core::model::WallTime;
 use std::time::SystemTime;
 
@@ -88,12 +87,6 @@ impl Client {
             connection: Some(connection),
             ..Self::default()
         }
-    }
-
-    /// Runs another command in this process.
-    async fn invoke(&self, words: &[&str]) -> Result<()> {
-        let command = Arguments::try_parse_from(["shoal"].iter().chain(words))?.command;
-        Box::pin(dispatch(self.clone(), command)).await
     }
 
     pub(crate) async fn connect(&self) -> Result<Connection> {

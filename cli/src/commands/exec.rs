@@ -47,6 +47,25 @@ pub(crate) struct ExecArgs {
     command: Vec<String>,
 }
 
+/// Runs a hook's command in a task, and prints its output.
+pub(crate) async fn run_hook(client: &Client, task: &str, hook: &shoal_core::model::Hook) -> Result<()> {
+    let env = hook.env.iter().map(|(name, value)| Pair {
+        key: name.clone(),
+        value: Some(value.clone()),
+    });
+    let args = ExecArgs {
+        detach: false,
+        interactive: false,
+        tty: false,
+        env: env.collect(),
+        user: hook.user.clone(),
+        workdir: hook.workdir.clone(),
+        task: task.to_owned(),
+        command: hook.command.clone(),
+    };
+    Box::pin(run(client, args)).await
+}
+
 pub(crate) async fn run(client: &Client, args: ExecArgs) -> Result<()> {
     if args.tty && args.interactive && !terminal::stdin_is_terminal() {
         return Err(usage("the input is not a terminal: omit -t"));

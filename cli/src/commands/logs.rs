@@ -29,7 +29,7 @@ pub(crate) struct LogsArgs {
 }
 
 // The flags shared by `logs` and `service logs`.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct LogOptions {
     /// Follow log output
     #[arg(short, long)]
@@ -60,7 +60,7 @@ pub(crate) struct LogOptions {
     stdout: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Tail(Option<u64>);
 
 fn parse_tail(text: &str) -> Result<Tail, String> {

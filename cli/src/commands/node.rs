@@ -11,6 +11,8 @@ mod update;
 
 pub(crate) use ls::list_nodes;
 
+pub(crate) use {role::set_role, update::add_label};
+
 use super::{Client, conflict::retry_on_conflict, request_id};
 use crate::{
     args::examples,

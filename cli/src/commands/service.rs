@@ -23,7 +23,7 @@ pub(crate) use create::tests::parse_spec;
 pub(crate) use ls::{FILTERS, list_services, matches};
 pub(crate) use pause::pause_or_resume;
 pub(crate) use ps::{TaskListArgs, list_tasks};
-pub(crate) use update::get_service;
+pub(crate) use update::{force_update, get_service};
 pub(crate) use why::explain;
 
 use super::Client;
@@ -99,7 +99,7 @@ pub(crate) async fn run(client: &Client, command: ServiceCommand) -> Result<()> 
 }
 
 // The flags of commands that start a rollout.
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct WaitArgs {
     /// Exit immediately instead of waiting for the service to converge
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", hide_default_value = true, action = clap::ArgAction::Set)]

@@ -18,6 +18,8 @@ mod rm;
 mod update;
 pub(crate) mod users;
 
+pub(crate) use rm::remove_on;
+
 use super::{Client, NodeArg};
 use anyhow::Result;
 

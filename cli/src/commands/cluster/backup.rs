@@ -42,9 +42,12 @@ pub(crate) async fn run(client: &Client, args: BackupArgs) -> Result<()> {
             Ok(()) = tokio::signal::ctrl_c() => bail!("interrupted; {} was not written", output.display()),
         };
     }
-    let request = v1::BackUpClusterRequest {
-        store: args.to.unwrap_or_default(),
-    };
+    to_store(client, args.to.unwrap_or_default()).await
+}
+
+/// Backs up the cluster to a store, or to that of its policy if the name is empty.
+pub(super) async fn to_store(client: &Client, store: String) -> Result<()> {
+    let request = v1::BackUpClusterRequest { store };
     let response = client.connect().await?.cluster_backups().back_up(request).await;
     let response = response.map_err(rpc_error)?.into_inner();
     let backup = response.backup.unwrap_or_default();

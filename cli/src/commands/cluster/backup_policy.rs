@@ -13,14 +13,14 @@ use shoal_core::model::{
 };
 use std::time::Duration;
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct BackupPolicyArgs {
     /// Backup store for the cluster's own backups
     #[arg(long, value_name = "STORE")]
-    backup_to: Option<String>,
+    pub(super) backup_to: Option<String>,
     /// Interval between backups of the cluster; 0 for backups on request only
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    backup_every: Option<Duration>,
+    pub(super) backup_every: Option<Duration>,
     /// Times of backups as a cron expression, such as "30 2 * * *"
     #[arg(long, value_name = "CRON", conflicts_with = "backup_every")]
     backup_cron: Option<String>,
@@ -29,7 +29,7 @@ pub(super) struct BackupPolicyArgs {
     backup_timezone: Option<String>,
     /// Backups of the cluster to keep, such as last=3,daily=7,weekly=4 (at first: all)
     #[arg(long, value_name = "RULES", value_parser = parse_retention)]
-    backup_keep: Option<Retention>,
+    pub(super) backup_keep: Option<Retention>,
     /// Stop backing up the cluster; existing backups stay in their store
     #[arg(long, conflicts_with_all = ["backup_to", "backup_every", "backup_cron", "backup_keep"])]
     pub(super) no_backup: bool,

@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use shoal_core::model::{RoutingOptions, RoutingSettings, parse_subnet};
 use std::{path::PathBuf, time::Duration};
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct RoutingArgs {
     /// Order certificates from this ACME server and accept its terms: letsencrypt, letsencrypt-staging, a URL, or none
     #[arg(long, value_name = "SERVER", group = "change")]
-    acme: Option<String>,
+    pub(super) acme: Option<String>,
     /// Additional root certificates for the connection to the ACME server
     #[arg(long, value_name = "FILE", group = "change")]
-    acme_root: Option<PathBuf>,
+    pub(super) acme_root: Option<PathBuf>,
     /// Contact address of the ACME account
     #[arg(long, value_name = "ADDRESS", group = "change")]
-    acme_email: Option<String>,
+    pub(super) acme_email: Option<String>,
     /// Port on which nodes serve routes over HTTP (default 80)
     #[arg(long, value_name = "PORT", group = "change")]
     http_port: Option<u16>,

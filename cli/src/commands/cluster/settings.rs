@@ -10,7 +10,7 @@ use std::{fs::File, io::Read};
 /// Maximum bytes read from a `cacert` file, more than any certificate that a manager accepts.
 const MAX_CACERT_BYTES: u64 = 64 * 1024;
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct SettingArgs {
     /// Number of finished tasks to keep per replica, up to 50 (5 in a new cluster)
     #[arg(long, value_name = "COUNT")]

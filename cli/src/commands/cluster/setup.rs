@@ -301,29 +301,20 @@ async fn create(name: &str, pools: &PoolArgs, first: &Newcomer<'_>) -> Result<Cl
 }
 
 async fn configure(client: &Client, args: &SetupArgs) -> Result<()> {
+    // The other ACME flags require --acme.
+    if args.acme.is_none() && args.dashboard_host.is_none() && args.dispatcher_heartbeat.is_none() {
+        return Ok(());
+    }
+    let mut update = super::update::UpdateArgs::default();
+    update.routing.acme.clone_from(&args.acme);
+    update.routing.acme_root = args.acme_root.as_ref().map(Into::into);
+    update.routing.acme_email.clone_from(&args.acme_email);
+    update.dashboard_host.clone_from(&args.dashboard_host);
     let heartbeat = args
         .dispatcher_heartbeat
-        .map(|it| format!("{}ms", it.as_millis()));
-    let settings = [
-        ("--acme", &args.acme),
-        ("--acme-root", &args.acme_root),
-        ("--acme-email", &args.acme_email),
-        ("--dashboard-host", &args.dashboard_host),
-        ("--dispatcher-heartbeat", &heartbeat),
-    ];
-    let flags = Vec::from_iter(
-        settings
-            .into_iter()
-            .filter_map(|(flag, value)| Some([flag, value.as_deref()?]))
-            .flatten(),
-    );
-    if flags.is_empty() {
-        Ok(())
-    } else {
-        client
-            .invoke(&[&["cluster", "update"], flags.as_slice()].concat())
-            .await
-    }
+        .map(|period| u64::try_from(period.as_nanos()));
+    update.settings.dispatcher_heartbeat = heartbeat.transpose().context("--dispatcher-heartbeat")?;
+    Box::pin(super::update::run(client, update)).await
 }
 
 async fn join(client: &Client, it: &Newcomer<'_>) -> Result<()> {
@@ -356,7 +347,8 @@ async fn record_roles(client: &Client, name: &str, servers: &[Server]) -> Result
         .into_iter()
         .find(|it| managers.len() == MANAGERS - 1 && it.node.is_active())
     {
-        client.invoke(&["node", "promote", worker.hostname()]).await?;
+        let nodes = vec![worker.hostname().to_owned()];
+        crate::commands::node::set_role(client, nodes, RoleArg::Manager, false).await?;
         managers.push(worker);
     }
     let is_ssh = Context::read(name)?.host.starts_with("ssh://");
@@ -374,16 +366,24 @@ async fn record_roles(client: &Client, name: &str, servers: &[Server]) -> Result
 
 async fn finish(client: &Client, args: &SetupArgs, servers: &[Server]) -> Result<()> {
     let name = &args.name;
-    verify::check(client, &[NodeProblemKind::DistantPeer]).await.map_err(|error| {
-        hinted(
-            format!("the network's check has failed: {error:#}"),
-            "Open UDP 2378 and 51877 between the servers, and repeat the command.",
-        )
-    })?;
+    verify::check(client, &[NodeProblemKind::DistantPeer])
+        .await
+        .map_err(|error| {
+            hinted(
+                format!("the network's check has failed: {error:#}"),
+                "Open UDP 2378 and 51877 between the servers, and repeat the command.",
+            )
+        })?;
     if args.backup.is_some() {
         backups::schedule(client, name).await?;
     }
-    if client.invoke(&["status"]).await.is_err() {
+    if Box::pin(crate::commands::status::run(
+        client,
+        crate::output::ListArgs::default(),
+    ))
+    .await
+    .is_err()
+    {
         note_line(&format!(
             "shoal: warning: the cluster has problems; see `shoal status --to {name}`"
         ));

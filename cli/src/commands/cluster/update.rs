@@ -20,7 +20,7 @@ use anyhow::{Context, Result};
 use shoal_api::v1;
 use shoal_core::model::RoutingSettings;
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "legacy_admins", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca", "backup_to", "backup_every", "backup_keep", "no_backup"]))]
 pub(crate) struct UpdateArgs {
     /// Allow privileged services and equivalent access to nodes: host devices, the host's PID or IPC
@@ -32,13 +32,13 @@ pub(crate) struct UpdateArgs {
     legacy_admins: Option<bool>,
     /// Serve the dashboard over HTTPS at this DNS name, which must point at managers, or `none`
     #[arg(long, value_name = "NAME", group = "change")]
-    dashboard_host: Option<String>,
+    pub(super) dashboard_host: Option<String>,
     #[command(flatten)]
-    settings: SettingArgs,
+    pub(super) settings: SettingArgs,
     #[command(flatten)]
-    backup: BackupPolicyArgs,
+    pub(super) backup: BackupPolicyArgs,
     #[command(flatten)]
-    routing: RoutingArgs,
+    pub(super) routing: RoutingArgs,
 }
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {

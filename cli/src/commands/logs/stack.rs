@@ -31,6 +31,21 @@ pub(crate) struct StackLogsArgs {
     stack: Option<String>,
 }
 
+/// Prints the stack's logs from this time on, until they end.
+pub(crate) async fn follow_since(
+    client: &Client,
+    stack: &str,
+    since: shoal_core::model::WallTime,
+) -> Result<()> {
+    let options = LogOptions {
+        follow: true,
+        since: Some(since),
+        ..LogOptions::default()
+    };
+    let stack = Some(stack.to_owned());
+    Box::pin(run(client, StackLogsArgs { options, stack })).await
+}
+
 pub(crate) async fn run(client: &Client, StackLogsArgs { options, stack }: StackLogsArgs) -> Result<()> {
     options.check()?;
     let stack = match stack.filter(|it| !it.is_empty()) {

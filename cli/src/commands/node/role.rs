@@ -36,7 +36,7 @@ pub(crate) async fn demote(client: &Client, args: DemoteArgs) -> Result<()> {
     set_role(client, args.nodes, RoleArg::Worker, args.force).await
 }
 
-async fn set_role(client: &Client, nodes: Vec<String>, role: RoleArg, force: bool) -> Result<()> {
+pub(crate) async fn set_role(client: &Client, nodes: Vec<String>, role: RoleArg, force: bool) -> Result<()> {
     let connection = client.connect().await?;
     let mut failures = Failures::default();
     for node in nodes {

@@ -15,7 +15,7 @@ use crate::{
 use anyhow::{Context as _, Result};
 use shoal_api::v1;
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct UpdateArgs {
     /// Availability of the node; drain moves its tasks to other nodes
     #[arg(long)]
@@ -52,6 +52,16 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
 }
 
 /// Moves the volumes while the node is still active, so that a task whose move fails can continue there.
+/// Adds a label in the form `KEY=VALUE`.
+pub(crate) async fn add_label(client: &Client, node: &str, label: &str) -> Result<()> {
+    let args = UpdateArgs {
+        label_add: vec![parse_pair(label).map_err(usage)?],
+        node: node.to_owned(),
+        ..UpdateArgs::default()
+    };
+    Box::pin(run(client, args)).await
+}
+
 async fn move_volumes(client: &Client, connection: &Connection, args: &UpdateArgs) -> Result<()> {
     if !matches!(args.availability, Some(AvailabilityArg::Drain)) {
         return Err(usage("--move-volumes needs --availability drain"));

@@ -19,7 +19,7 @@ use anyhow::{Context, Result};
 use shoal_api::v1;
 use shoal_core::model::{Service, ServiceSpec};
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 #[command(
     mut_arg("generic_resource", as_generic_resource_add),
     mut_args(exclude_rollback)
@@ -122,6 +122,17 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
 }
 
 /// Fetches the current state of a service.
+/// Replaces the service's tasks without changing its spec.
+pub(crate) async fn force_update(client: &Client, service: &str, wait: WaitArgs) -> Result<()> {
+    let args = UpdateArgs {
+        force: true,
+        wait,
+        service: service.to_owned(),
+        ..UpdateArgs::default()
+    };
+    Box::pin(run(client, args)).await
+}
+
 pub(crate) async fn get_service(connection: &Connection, reference: &str) -> Result<Service> {
     let request = v1::GetServiceRequest {
         reference: reference.to_owned(),

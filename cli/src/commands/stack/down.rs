@@ -74,7 +74,7 @@ pub(crate) async fn run(client: &Client, args: DownArgs) -> Result<()> {
     };
     // The name could also be the start of another stack's ID.
     match name.filter(|it| *it == project.stack) {
-        Some(name) => client.invoke(&["stack", "rm", "--detach=false", &name]).await?,
+        Some(name) => super::rm::remove_and_wait(&client, &name).await?,
         None => note_line("The stack is not deployed."),
     }
     let mut failures = Failures::default();
@@ -104,9 +104,7 @@ async fn remove_volumes(client: &Client, node: &str, names: &BTreeSet<String>) -
         .iter()
         .filter(|it| names.contains(&it.name))
     {
-        client
-            .invoke(&["volume", "rm", "--node", node, &volume.name])
-            .await?;
+        crate::commands::volume::remove_on(client, node, &volume.name).await?;
     }
     Ok(())
 }

@@ -84,7 +84,7 @@ pub(crate) async fn run(client: &Client, args: ImportArgs) -> Result<()> {
         Some((home, record)) if args.undo => {
             record.check_resumable(home).await?;
             if !services.is_empty() {
-                client.invoke(&["stack", "rm", "--detach=false", name]).await?;
+                super::rm::remove_and_wait(&client, name).await?;
                 note_line(
                     "shoal: warning: Docker's volumes lack the writes since the import; `shoal volume export` reads them",
                 );
@@ -176,9 +176,7 @@ impl<'a> Import<'a> {
         }
         images::copy(&mut self, &connection, engines).await?;
         for (node, label) in &labels {
-            client
-                .invoke(&["node", "update", &format!("--label-add={label}"), node])
-                .await?;
+            crate::commands::node::add_label(client, node, label).await?;
         }
         self.create_external(&connection).await?;
         note_line("Stopping Docker's services. After an interruption, repeat the command or add --undo.");

@@ -24,6 +24,12 @@ pub(crate) struct RmArgs {
     gone: RemovalArgs,
 }
 
+/// Removes a stack, and waits until its containers have stopped.
+pub(super) async fn remove_and_wait(client: &Client, stack: &str) -> Result<()> {
+    let (stacks, gone) = (vec![stack.to_owned()], RemovalArgs { detach: false });
+    Box::pin(run(client, RmArgs { stacks, gone })).await
+}
+
 pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
     let connection = client.connect().await?;
     let mut failures = Failures::default();

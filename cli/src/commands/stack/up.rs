@@ -9,6 +9,7 @@ use super::{
     watch::Watcher,
 };
 use crate::{
+    commands::service::{WaitArgs, force_update},
     commands::{
         now,
         service::{get_service, list_services},
@@ -75,8 +76,9 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
         !args.watch || destination.is_dev,
         "--watch changes running containers, so it works only on the cluster of `shoal dev up`"
     );
+    let started_at = now();
     let (start, client, stack) = (
-        rfc3339(now()),
+        rfc3339(started_at),
         destination.client.clone(),
         destination.project.stack.clone(),
     );
@@ -95,13 +97,13 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
         return Ok(());
     }
     note_line("Following the logs. Ctrl-C leaves the stack running, and `shoal down` removes it.");
-    let logs = ["stack", "logs", "--follow", "--since", &start, &stack];
+    let logs = crate::commands::logs::stack::follow_since(&client, &stack, started_at);
     let Some(watcher) = watcher else {
-        return client.invoke(&logs).await;
+        return logs.await;
     };
     tokio::select! {
         exit = wait_for_signal() => Err(exit?.into()),
-        result = client.invoke(&logs) => result,
+        result = logs => result,
         result = Box::pin(watcher.run(&client, async || deploy(&mut destination, &args, &start).await)) => result,
     }
 }
@@ -155,9 +157,7 @@ async fn deploy(destination: &mut Destination, args: &UpArgs, start: &str) -> Re
     }
     for service in exited.iter().map(|it| &it.service) {
         if get_service(&connection, service.id.as_str()).await?.revision == service.revision {
-            client
-                .invoke(&["service", "update", "--force", &service.spec.name])
-                .await?;
+            force_update(client, &service.spec.name, WaitArgs::default()).await?;
         }
     }
     Ok(())

@@ -6,6 +6,7 @@ mod files;
 
 use super::Client;
 use crate::{
+    commands::service::{WaitArgs, force_update},
     commands::{
         NodeArg,
         cp::upload,
@@ -117,7 +118,7 @@ async fn redeploy(
     deploy().await?;
     for ((name, restarts), revision) in services.iter().zip(revisions) {
         match get_service(&connection, name).await?.revision == revision {
-            true if *restarts => client.invoke(&["service", "update", "--force", name]).await?,
+            true if *restarts => force_update(client, name, WaitArgs::default()).await?,
             true => note_line(&format!(
                 "shoal: warning: {name} is unchanged; check that its Dockerfile copies the watched files"
             )),
@@ -169,11 +170,11 @@ impl ActiveRule {
         }
         // The previous edit may have ended the program.
         if tasks.is_empty() && !changes.is_empty() {
-            tolerate(
-                client
-                    .invoke(&["service", "update", "--detach", "--force", &self.service])
-                    .await,
-            )?;
+            let wait = WaitArgs {
+                detach: true,
+                quiet: false,
+            };
+            tolerate(force_update(client, &self.service, wait).await)?;
         }
         Ok(())
     }
@@ -247,19 +248,6 @@ impl ActiveRule {
 }
 
 async fn exec(client: &Client, task: &str, hook: &Hook) -> Result<()> {
-    let mut words = vec!["exec".to_owned()];
-    words.extend(hook.user.iter().map(|it| format!("--user={it}")));
-    words.extend(hook.workdir.iter().map(|it| format!("--workdir={it}")));
-    words.extend(
-        hook.env
-            .iter()
-            .map(|(name, value)| format!("--env={name}={value}")),
-    );
-    words.push(task.to_owned());
-    let result = client
-        .invoke(&Vec::from_iter(
-            words.iter().chain(&hook.command).map(String::as_str),
-        ))
-        .await;
+    let result = crate::commands::exec::run_hook(client, task, hook).await;
     result.map_err(|error| anyhow!("{:?} has failed in the container: {error:#}", hook.command))
 }

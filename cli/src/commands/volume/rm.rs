@@ -21,6 +21,23 @@ pub(crate) struct RmArgs {
     volumes: Vec<String>,
 }
 
+/// Removes one node's volume.
+pub(crate) async fn remove_on(client: &Client, node: &str, volume: &str) -> Result<()> {
+    let client = Client {
+        node: Some(node.to_owned()),
+        ..client.clone()
+    };
+    let volumes = vec![volume.to_owned()];
+    Box::pin(run(
+        &client,
+        RmArgs {
+            force: false,
+            volumes,
+        },
+    ))
+    .await
+}
+
 pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
     let connection = client.connect().await?;
     let stopped = StoppedContainers::list(&connection).await?;

@@ -7,7 +7,10 @@ use crate::{
             location::read_password_file,
             store::{generate_password, stores},
         },
-        cluster::update::fetch_cluster,
+        cluster::{
+            backup,
+            update::{self, fetch_cluster},
+        },
         request_id,
     },
     context::{context_path, write_private},
@@ -93,21 +96,12 @@ pub(super) async fn schedule(client: &Client, context: &str) -> Result<()> {
         .spec
         .is_some_and(|it| it.backup.is_none())
     {
-        client
-            .invoke(&["cluster", "backup", "--to", DEFAULT_STORE])
-            .await?;
-        let keep = default_policy().keep.to_rules();
-        client
-            .invoke(&[
-                "cluster",
-                "update",
-                "--backup-to",
-                DEFAULT_STORE,
-                "--backup-every=24h",
-                "--backup-keep",
-                &keep,
-            ])
-            .await?;
+        backup::to_store(client, DEFAULT_STORE.to_owned()).await?;
+        let mut args = update::UpdateArgs::default();
+        args.backup.backup_to = Some(DEFAULT_STORE.to_owned());
+        args.backup.backup_every = Some(std::time::Duration::from_secs(24 * 3600));
+        args.backup.backup_keep = Some(default_policy().keep);
+        Box::pin(update::run(client, args)).await?;
     }
     let path = context_path(context)?.with_extension("backup-password");
     if path.exists() {
