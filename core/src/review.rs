@@ -20,6 +20,7 @@ use crate::{
     model::{Service, Stack},
     store::{Change, Object, ObjectKey, StoreView},
 };
+use std::sync::Arc;
 
 /// The effect of a request.
 #[derive(Debug)]
@@ -48,10 +49,10 @@ impl<'a> Transition<'a> {
 
     /// Returns the new state of the services that the request creates or changes.
     fn written(&self) -> impl Iterator<Item = &'a Service> {
-        self.changes.iter().filter_map(|change| match change {
-            Change::Put(Object::Service(service)) if service.removal.is_none() => Some(&**service),
+        by_name(self.changes.iter().filter_map(|change| match change {
+            Change::Put(Object::Service(service)) if service.removal.is_none() => Some(service),
             Change::Put(_) | Change::Delete(_) => None,
-        })
+        }))
     }
 
     /// Returns the old state of the services that the request changes or removes.
@@ -64,4 +65,12 @@ impl<'a> Transition<'a> {
             service.removal.is_none().then_some(&**service)
         })
     }
+}
+
+/// Sorts services by name. A new service has another id in a dry run than in the deploy, so no finding may depend on the
+/// order of ids.
+fn by_name<'a>(services: impl Iterator<Item = &'a Arc<Service>>) -> std::vec::IntoIter<&'a Service> {
+    let mut services = Vec::from_iter(services.map(AsRef::as_ref));
+    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
+    services.into_iter()
 }

@@ -1,6 +1,6 @@
 //! Warns of schedules, autoscaling targets and affinity rules that are valid, but probably not intended.
 
-use super::{Finding, FindingCode, Transition};
+use super::{Finding, FindingCode, Transition, by_name};
 use crate::{
     model::{Node, RestartCondition, Service, constraint},
     plan::{
@@ -137,21 +137,19 @@ fn no_room_for_canaries(view: &StoreView, service: &Service) -> Option<String> {
 fn unmatched_by_canaries(view: &StoreView, service: &Service) -> Option<String> {
     service.spec.routing.canary?;
     let name = &service.spec.name;
-    let effects = view
-        .services_of_stack(service.stack.as_ref()?)
-        .filter_map(|other| {
-            let spec = &other.spec;
-            if spec.task.container.shares_with() == Some(name) {
-                return Some(format!("its canaries get requests but no sidecar {}", spec.name));
-            }
-            let restarts = spec.depends_on.iter().any(|it| it.restart && it.service == *name);
-            restarts.then(|| {
-                format!(
-                    "{} restarts when its canaries start, not when they are promoted",
-                    spec.name
-                )
-            })
-        });
+    let effects = by_name(view.services_of_stack(service.stack.as_ref()?)).filter_map(|other| {
+        let spec = &other.spec;
+        if spec.task.container.shares_with() == Some(name) {
+            return Some(format!("its canaries get requests but no sidecar {}", spec.name));
+        }
+        let restarts = spec.depends_on.iter().any(|it| it.restart && it.service == *name);
+        restarts.then(|| {
+            format!(
+                "{} restarts when its canaries start, not when they are promoted",
+                spec.name
+            )
+        })
+    });
     let effects = Vec::from_iter(effects).join(", and ");
     (!effects.is_empty()).then(|| format!("{effects}; if that matters, remove its `canary` setting"))
 }

@@ -12,7 +12,7 @@ pub(crate) use mounts::is_system;
 pub use mounts::is_system_folder;
 pub use policies::{UNKNOWN_VOLUME, of_driver, of_store, of_volume_policy};
 
-use super::{Finding, FindingCode};
+use super::{Finding, FindingCode, by_name};
 use crate::{
     data::{
         host_paths,
@@ -84,10 +84,8 @@ pub struct DataReview<'a> {
 impl<'a> DataReview<'a> {
     pub fn of_stack(before: &'a StoreView, after: &'a StoreView, id: &StackId) -> Option<Self> {
         let stack = after.stack(id)?;
-        let services = after
-            .services_of_stack(&stack.id)
-            .filter(|it| it.removal.is_none());
-        let services: Vec<&Service> = services.map(AsRef::as_ref).collect();
+        let services = by_name(after.services_of_stack(&stack.id));
+        let services = Vec::from_iter(services.filter(|service| service.removal.is_none()));
         Some(Self {
             before,
             after,

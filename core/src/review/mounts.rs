@@ -2,7 +2,7 @@
 //!
 //! Data is identified by its volume or folder and the path within it, so it can follow a service that is renamed, merged or split.
 
-use super::{Finding, FindingCode, Transition, data::is_system};
+use super::{Finding, FindingCode, Transition, by_name, data::is_system};
 use crate::{
     data::volumes::{
         self, identity,
@@ -180,15 +180,17 @@ fn left_since_removal(change: &Transition<'_>, arrivals: &Arrivals<'_>) -> BTree
     };
     let has_successor =
         |name: &str| exists(change.after, name) || (starts_afresh && has_prefix(name, &stack.spec.name));
-    let mounts = Vec::from_iter(change.after.services_of_stack(&stack.id).flat_map(|service| {
-        volumes::raw_names(&service.spec.task.container).map(|raw| {
-            if raw.contains("{{") {
-                pattern(raw, &service.spec.name)
-            } else {
-                raw.clone()
-            }
-        })
-    }));
+    let mounts = Vec::from_iter(
+        by_name(change.after.services_of_stack(&stack.id)).flat_map(|service| {
+            volumes::raw_names(&service.spec.task.container).map(|raw| {
+                if raw.contains("{{") {
+                    pattern(raw, &service.spec.name)
+                } else {
+                    raw.clone()
+                }
+            })
+        }),
+    );
     let is_mounted = |name: &str| {
         mounts.iter().any(|mount| {
             overlap(mount, name) || Path::new(mount).starts_with(name) || Path::new(name).starts_with(mount)

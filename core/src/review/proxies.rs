@@ -2,7 +2,7 @@
 //!
 //! Docker's socket lists only the containers of its own node, so such a proxy misses the targets on other nodes.
 
-use super::{Finding, FindingCode, Transition};
+use super::{Finding, FindingCode, Transition, by_name};
 use crate::{
     data::host_paths,
     model::{ContainerSpec, Labels, ServiceSpec},
@@ -66,7 +66,7 @@ pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
     };
     let neighbours = view.services().filter(|service| is_neighbour(service));
     let stacks = BTreeSet::from_iter(neighbours.flat_map(|service| &service.stack).chain([&stack.id]));
-    let related = view.services().filter(|service| {
+    let related = by_name(view.services()).filter(|service| {
         service.spec.own.is_none()
             && service
                 .stack

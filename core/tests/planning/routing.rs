@@ -441,12 +441,14 @@ fn a_deploy_warns_of_services_that_canaries_leave_out() {
     });
     spec.services
         .extend([side, client].map(|it| (it.name.clone(), it)));
-    let response = format!(
-        "{:?}",
-        World::new(1)
-            .request(&Request::DeployStack { spec, prune })
-            .unwrap()
-    );
+    let request = Request::DeployStack { spec, prune };
+    let findings = |seed| match World::new(seed).request(&request).unwrap() {
+        Response::Stack { findings, .. } => format!("{findings:?}"),
+        other => panic!("expected a stack, found {other:?}"),
+    };
+    // The services get other ids with each seed, as they do in a dry run.
+    let response = findings(1);
+    (2..10).for_each(|seed| assert_eq!(findings(seed), response));
     for warning in [
         "no sidecar s_side",
         "s_client restarts when",
