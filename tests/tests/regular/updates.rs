@@ -98,6 +98,8 @@ fn an_update_that_never_becomes_healthy_is_rolled_back() -> Result<()> {
     let history = json_lines(&host.shoal(&["service", "history", "--format", "json", "web"])?)?;
     let status: Vec<_> = history.iter().map(|row| text(row, "Status")).collect();
     ensure!(status == ["previous", "", "current"], "{history:#?}");
+    let outcomes = Vec::from_iter(history.iter().map(|row| text(row, "Outcome")));
+    ensure!(outcomes == ["good", "failed", "good"], "{history:#?}");
     let changes = text(history.first().context("no revision")?, "Changes");
     ensure!(changes.contains("COLOR"), "{changes}");
     host.finish()

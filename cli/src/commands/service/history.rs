@@ -28,9 +28,9 @@ const COLUMNS: &[Column] = &[
     Column::new("Created", "CREATED"),
     Column::new("Image", "IMAGE"),
     Column::new("Status", "STATUS"),
+    Column::new("Outcome", "OUTCOME"),
     Column::new("Changes", "CHANGES"),
     Column::hidden("Digest", "DIGEST"),
-    Column::hidden("Outcome", "OUTCOME"),
 ];
 
 pub(crate) async fn run(client: &Client, args: HistoryArgs) -> Result<()> {
@@ -50,8 +50,6 @@ fn listing(history: &v1::ServiceHistoryResponse, now: WallTime) -> Listing {
             "current"
         } else if Some(revision.number) == history.previous {
             "previous"
-        } else if revision.outcome() == v1::Outcome::Failed {
-            "failed"
         } else {
             ""
         };
@@ -61,9 +59,9 @@ fn listing(history: &v1::ServiceHistoryResponse, now: WallTime) -> Listing {
             created.map(|at| ago(at, now)).unwrap_or_default().into(),
             revision.image.as_str().into(),
             status.into(),
+            outcome_name(revision.outcome()).into(),
             revision.changes.join(", ").into(),
             revision.image_digest.as_deref().unwrap_or_default().into(),
-            outcome_name(revision.outcome()).into(),
         ]);
     }
     listing
@@ -112,10 +110,10 @@ mod tests {
             .unwrap();
         assert_eq!(
             text,
-            "REVISION   CREATED         IMAGE     STATUS     CHANGES\n\
-             3          5 minutes ago   web:2     previous   forced\n\
-             2          5 minutes ago   web:2     current    image: web:1 -> web:2, ports\n\
-             1          5 minutes ago   web:1     failed\n"
+            "REVISION   CREATED         IMAGE     STATUS     OUTCOME   CHANGES\n\
+             3          5 minutes ago   web:2     previous   good      forced\n\
+             2          5 minutes ago   web:2     current    good      image: web:1 -> web:2, ports\n\
+             1          5 minutes ago   web:1                failed\n"
         );
     }
 }
