@@ -2,7 +2,7 @@
 
 use super::Client;
 use crate::{
-    commands::request_id,
+    commands::{node::list_nodes, request_id},
     failure::hinted,
     output::print,
     response::{is_unsupported, rpc_error},
@@ -18,17 +18,19 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
     let request = v1::FinalizeUpgradeRequest {
         request_id: request_id(),
     };
-    let response = match client.connect().await?.control().finalize_upgrade(request).await {
-        Err(status) if is_unsupported(&status) => {
-            return Err(hinted(
-                "this manager or the leader runs an older version of Shoal",
-                "Upgrade all managers first; `shoal node ls` shows their versions.",
-            ));
-        }
+    let connection = client.connect().await?;
+    let response = match connection.control().finalize_upgrade(request).await {
+        Err(status) if is_unsupported(&status) => return Err(older_manager()),
         response => response.map_err(rpc_error)?.into_inner(),
     };
     let status = response.status.context("the manager sent no status")?;
     let format = status.entry_format;
+    // An older leader has nothing to finalise, because it does not know the format of the upgraded managers.
+    let nodes = list_nodes(&connection).await?;
+    let mut managers = nodes.iter().filter_map(|summary| summary.node.manager.as_ref());
+    if managers.any(|manager| manager.entry_version > status.newest_entry_format) {
+        return Err(older_manager());
+    }
     let mut text = match response.previous_entry_format < format {
         true => format!("The upgrade is finalised. The cluster now uses entry format {format}.\n"),
         false => format!("The cluster already uses the newest entry format, {format}.\n"),
@@ -37,6 +39,13 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
         text += &format!("These nodes still run an older version: {}\n", outdated(&status));
     }
     print(&text)
+}
+
+fn older_manager() -> anyhow::Error {
+    hinted(
+        "this manager or the leader runs an older version of Shoal",
+        "Upgrade all managers first; `shoal node ls` shows their versions.",
+    )
 }
 
 /// Returns the rows of `cluster info`.
