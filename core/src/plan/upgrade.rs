@@ -159,6 +159,13 @@ pub(crate) fn stamp(
     }
 }
 
+/// Returns whether an upgraded node's week has not begun, because a leader of the last release stored its report.
+pub(crate) fn lacks_stamp(view: &StoreView, stored: &NodeDescription) -> bool {
+    view.version() == format::PREVIOUS_RELEASE
+        && stored.model_version >= ENTRY_VERSION
+        && upgraded_at(stored).is_none()
+}
+
 /// Returns the nodes whose release does not support this format.
 fn nodes_older_than(view: &StoreView, version: u32) -> impl Iterator<Item = &Node> {
     view.nodes().map(AsRef::as_ref).filter(move |node: &&Node| {

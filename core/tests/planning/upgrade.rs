@@ -313,6 +313,20 @@ fn the_week_until_finalization_is_kept_only_while_the_upgrade_is_pending() {
 }
 
 #[test]
+fn a_new_leader_begins_the_week_of_a_node_that_an_older_one_has_recorded() {
+    let mut world = World::of_version(1, &AddressPools::default(), PREVIOUS_RELEASE);
+    let id = super::data::add_node(&mut world, "n1");
+    let mut node = world.view().node(&id).unwrap().as_ref().clone();
+    node.description.as_mut().unwrap().engine_labels.clear();
+    world.apply(vec![node.into()]);
+    assert_eq!(upgrade::finalizes_at(world.view()), None);
+    world.planner.lead(&world.store.snapshot(), world.now);
+    world.heartbeats();
+    world.settle();
+    assert!(upgrade::finalizes_at(world.view()).is_some());
+}
+
+#[test]
 fn an_old_node_becomes_a_manager_only_until_the_upgrade_is_finalized() {
     for (version, is_accepted) in [(PREVIOUS_RELEASE, true), (ENTRY_VERSION, false)] {
         let mut world = World::of_version(1, &AddressPools::default(), version);

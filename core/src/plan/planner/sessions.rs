@@ -146,7 +146,15 @@ impl SessionInputs {
             PlannerInput::Heartbeat { node, .. } => {
                 let stored = known(&node)?;
                 liveness.heartbeat(&node, now, period);
-                if stored.status.state != NodeState::Ready && stored.description.is_some() {
+                let unstamped = stored
+                    .description
+                    .as_ref()
+                    .filter(|stored| upgrade::lacks_stamp(view, stored));
+                if let Some(description) = unstamped {
+                    // The announcement of a session to a new leader can be lost, and an unchanged description is not resent.
+                    let transition = NodeTransition::Opened(Box::new(description.clone()));
+                    self.nodes.entry(node).or_insert(transition);
+                } else if stored.status.state != NodeState::Ready && stored.description.is_some() {
                     self.nodes.entry(node).or_insert(NodeTransition::Heartbeat);
                 }
             }
