@@ -23,11 +23,19 @@ pub struct Completion {
     pub data: Vec<UsedData>,
 }
 
+impl Completion {
+    /// Returns the record of the volume or folder.
+    pub(crate) fn get(&self, name: &str) -> Option<&UsedData> {
+        let index = self.data.binary_search_by(|data| data.name.as_str().cmp(name));
+        self.data.get(index.ok()?)
+    }
+}
+
 /// A volume or a folder that a task may have changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsedData {
     pub name: String,
-    /// Absent if no node had reported the data, or if a driver provides it.
+    /// Absent until a node reports the data, and if a driver provides it.
     pub id: Option<DataId>,
 }
 

@@ -119,6 +119,7 @@ impl History {
             crate::outcomes::check_event(&self.view, event)?;
             if event.index == view.index() {
                 promises::check_event(view, event)?;
+                crate::outcomes::check_restore(view, event)?;
                 crate::trust::check_event(view, event)?;
             }
             if let Object::Task(task) = &event.object {

@@ -1,7 +1,13 @@
-//! Checks that a revision that has run stays the target of a rollback, whatever happens to its tasks afterwards.
+//! Checks that a revision that has run stays the target of a rollback, whatever happens to its tasks afterwards, and
+//! that a restore outdates the migrations of its data.
 
+use crate::promises::volume_of;
 use shoal_core::{
-    model::{DesiredState, Mode, Outcome, RestartCondition, Service, StartCondition, TaskState, UpdateState},
+    model::{
+        DesiredState, Mode, OperationKind, OperationStep, Outcome, RestartCondition, Service, StartCondition,
+        TaskState, UpdateState,
+    },
+    report::problems,
     store::{Event, Object, StoreView, format},
 };
 use std::time::Duration;
@@ -26,17 +32,49 @@ pub(crate) fn check_event(before: &StoreView, event: &Event) -> Result<(), Strin
     }
 }
 
+/// Checks that a restore names the migrations that have completed on its volumes, and that `shoal status` then lists them.
+/// `view` is the state directly after the event.
+pub(crate) fn check_restore(view: &StoreView, event: &Event) -> Result<(), String> {
+    let (Object::VolumeOperation(new), Some(Object::VolumeOperation(old))) = (&event.object, &event.old)
+    else {
+        return Ok(());
+    };
+    if (new.kind, new.step) != (OperationKind::Restore, OperationStep::Completed) || old.step == new.step {
+        return Ok(());
+    }
+    let is_restored = |name: &String| new.volumes.iter().any(|volume| volume.name == *name);
+    let is_affected = |service: &&Service| {
+        let mut tasks = view.tasks_of_service(&service.id);
+        volume_of(&service.spec.task).is_some_and(is_restored)
+            && service.spec.mode.replicas() == Some(1)
+            && is_awaited(view, service)
+            && tasks.any(|task| (task.revision, task.status.state) == (service.revision, TaskState::Complete))
+    };
+    for service in view.services().map(AsRef::as_ref).filter(is_affected) {
+        let (name, problems) = (
+            &service.spec.name,
+            problems::of_service(view, service, view.now()),
+        );
+        let is_listed = problems
+            .iter()
+            .any(|problem| problem.kind == "migration-outdated");
+        let can_be_listed = view.version() >= format::OUTCOMES && service.removal.is_none();
+        if !new.error.contains(name) || is_listed != can_be_listed {
+            return Err(format!(
+                "the restore {} does not outdate the migration {name}",
+                new.id
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Checks that a service whose replicas have all run for long enough has a good revision.
 pub(crate) fn check_converged(view: &StoreView, service: &Service) -> Result<(), String> {
-    let is_awaited = || {
-        let mut dependencies = view.services().flat_map(|other| &other.spec.depends_on);
-        dependencies
-            .any(|other| other.service == service.spec.name && other.condition == StartCondition::Completed)
-    };
     let is_server = matches!(service.spec.mode, Mode::Replicated { .. })
         && service.spec.own.is_none()
         && service.spec.task.restart.condition == RestartCondition::Any
-        && !is_awaited();
+        && !is_awaited(view, service);
     let state = service.update.as_ref().map(|update| update.state);
     let is_rolled_out = matches!(
         state,
@@ -78,4 +116,10 @@ fn skips_good_revision(before: &StoreView, old: &Service, new: &Service) -> bool
 fn is_good(view: &StoreView, service: &Service) -> bool {
     let revision = view.revision(&service.revision_key());
     revision.is_some_and(|revision| revision.outcome == Outcome::Good)
+}
+
+fn is_awaited(view: &StoreView, service: &Service) -> bool {
+    let mut dependencies = view.services().flat_map(|other| &other.spec.depends_on);
+    dependencies
+        .any(|other| other.service == service.spec.name && other.condition == StartCondition::Completed)
 }

@@ -2,14 +2,15 @@
 //!
 //! That data is what the migration and its dependencies mount writable. The planner records it with the revision, a restore
 //! removes its volumes from the record, and a deploy compares the record with the data that the services will have.
+//! `shoal status` compares it with the data that they have.
 
 use super::{is_awaited, is_complete, transitive};
 use crate::{
     data::volumes::{self, identity, writers::writable_mounts},
-    model::{Completion, Revision, Service, Slot, UsedData, templates},
+    model::{Completion, Node, Revision, Service, Slot, UsedData, templates},
     store::StoreView,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns whether the service has run to its end, with at least one task.
 pub(crate) fn has_completed(view: &StoreView, service: &Service) -> bool {
@@ -38,12 +39,46 @@ pub(crate) fn unseen_data(before: &StoreView, after: &StoreView, service: &Servi
     // Older entry formats have no record, so only the changes of this deploy are known.
     let seen = stored.or_else(|| Some(of(before, before.service(&service.id)?)))?;
     let is_seen = |data: &UsedData| {
-        let found = seen.data.binary_search_by(|old| old.name.cmp(&data.name));
-        let old = found.ok().and_then(|index| seen.data.get(index));
-        old.is_some_and(|old| old.id.is_none() || old.id == data.id)
+        seen.get(&data.name)
+            .is_some_and(|old| old.id.is_none() || old.id == data.id)
     };
     let mut data = of(after, service).data.into_iter();
     data.find(|data| !is_seen(data)).map(|data| data.name)
+}
+
+/// Returns the name of data that a completed migration is known not to have run on.
+pub(crate) fn outdated_data(view: &StoreView, service: &Service) -> Option<String> {
+    let seen = view.revision(&service.revision_key())?.completion.as_ref()?;
+    if !is_migration(view, service) {
+        return None;
+    }
+    // Data has no reported identity for a moment while it moves.
+    let is_other = |data: &UsedData| {
+        let old = seen.get(&data.name);
+        old.is_none_or(|old| old.id.is_some() && data.id.is_some() && old.id != data.id)
+    };
+    of(view, service)
+        .data
+        .into_iter()
+        .find(is_other)
+        .map(|data| data.name)
+}
+
+/// Returns the revisions that completed before a node reported their data, with the identities that it has now reported.
+/// `old` is the node before its report.
+pub(crate) fn identify_data(view: &StoreView, old: &Node) -> Vec<Revision> {
+    let records = view
+        .node(&old.id)
+        .into_iter()
+        .flat_map(|node| &node.description)
+        .flat_map(|description| &description.data);
+    let changed = records.filter(|(name, record)| identity::record(old, name) != Some(record));
+    let writers = changed.flat_map(|(_, record)| record.writers.keys());
+    let stacks = BTreeSet::from_iter(writers.filter_map(|name| view.service_by_name(name)?.stack.as_ref()));
+    let services = stacks.into_iter().flat_map(|stack| view.services_of_stack(stack));
+    services
+        .filter_map(|service| identified_revision(view, service))
+        .collect()
 }
 
 /// Returns the revisions that have completed on the volume or folder, without it in their records.
@@ -69,16 +104,32 @@ pub(crate) fn forget_data(view: &StoreView, name: &str) -> Vec<Revision> {
     changed
 }
 
-/// Returns the names of the completed migrations whose data includes the volume or folder.
-pub(crate) fn migrations_on<'a>(view: &'a StoreView, name: &str) -> Vec<&'a str> {
+/// Returns the completed migrations whose data includes the volume or folder.
+pub(crate) fn migrations_on<'a>(view: &'a StoreView, name: &str) -> Vec<&'a Service> {
     let is_affected = |service: &&Service| {
-        let revision = view.revision(&service.revision_key());
-        revision.is_some_and(|revision| revision.completion.is_some())
-            && is_awaited(view, service)
-            && of(view, service).data.iter().any(|data| data.overlaps(name))
+        is_migration(view, service) && of(view, service).data.iter().any(|data| data.overlaps(name))
     };
-    let services = view.services().map(AsRef::as_ref).filter(is_affected);
-    services.map(|service| service.spec.name.as_str()).collect()
+    view.services().map(AsRef::as_ref).filter(is_affected).collect()
+}
+
+/// Returns whether the service has completed, and another one awaits that.
+fn is_migration(view: &StoreView, service: &Service) -> bool {
+    has_completed(view, service) && is_awaited(view, service)
+}
+
+/// Returns the service's revision with the missing identities of its data, if any of them is known now.
+fn identified_revision(view: &StoreView, service: &Service) -> Option<Revision> {
+    let revision = view.revision(&service.revision_key())?;
+    let seen = revision.completion.as_ref()?;
+    seen.data.iter().find(|data| data.id.is_none())?;
+    let (mut completion, present) = (seen.clone(), of(view, service));
+    for data in completion.data.iter_mut().filter(|data| data.id.is_none()) {
+        data.id = present.get(&data.name).and_then(|data| data.id.clone());
+    }
+    (completion != *seen).then(|| Revision {
+        completion: Some(completion),
+        ..Revision::clone(revision)
+    })
 }
 
 /// Returns the data that the first replica of each service mounts writable.

@@ -7,6 +7,7 @@ use crate::{
     data::volumes::identity,
     model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
     plan::{
+        dependencies::completion,
         dispatcher::{Position, TaskReport, report},
         draft::Draft,
         liveness::{Liveness, LivenessVerdicts, heartbeat_period},
@@ -322,11 +323,15 @@ fn apply_transition(draft: &mut Draft<'_>, id: &NodeId, transition: NodeTransiti
     // claim to its old name or address.
     node_identity::resolve(draft.view(), id, &mut description);
     let moved = set_state(draft, id, state, message);
-    let Some(node) = draft.view().node(id) else {
+    let Some(node) = draft.view().node(id).cloned() else {
         return moved;
     };
-    let next = described_node(draft.view(), node, *description, draft.now);
-    draft.put_node(next) || moved
+    let next = described_node(draft.view(), &node, *description, draft.now);
+    let is_changed = draft.put_node(next);
+    for revision in completion::identify_data(draft.view(), &node) {
+        draft.put_revision(revision);
+    }
+    is_changed || moved
 }
 
 /// Returns the node with the description that results from its report.

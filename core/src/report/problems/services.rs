@@ -1,9 +1,11 @@
-//! The problems of a service: missing replicas, crash loops, stopped updates, and failed or hung jobs.
+//! The problems of a service: missing replicas, crash loops, stopped updates, failed or hung jobs, and outdated migrations.
 
 use super::{Problem, Subject};
 use crate::{
+    data::volumes,
     model::{JobRun, Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
     plan::{
+        dependencies::completion,
         orchestrator::{
             job::is_between_runs,
             slot::{SlotState, is_desired, state_of},
@@ -40,6 +42,14 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
         of_replicas(view, service, &subject, now),
         of_runs(service, &subject, now),
         of_update(view, service, &subject),
+        completion::outdated_data(view, service).map(|data| {
+            let cause = format!("it has not run on the present {} {data}", volumes::noun(&data));
+            subject.has(
+                "migration-outdated",
+                cause,
+                "deploy the stack again, which repeats it",
+            )
+        }),
         crate::plan::upgrade::unenforced_limit(view, &service.spec)
             .map(|cause| subject.has("limit-ignored", cause, "upgrade or remove those nodes")),
     ];
@@ -140,7 +150,7 @@ fn slot_fault(
 fn is_held(view: &StoreView, task: &Task) -> bool {
     let mut operations = view.volume_operations().filter(|it| it.holds_tasks());
     operations.any(|it| {
-        crate::data::volumes::locations(view, task)
+        volumes::locations(view, task)
             .iter()
             .any(|data| it.involves(&data.volume, &data.node))
     })

@@ -17,7 +17,7 @@ use crate::{
         transaction::{PlanResult, Transaction},
         volume_record::{add_stale, edit, edit_status, identify, place},
     },
-    store::resolve,
+    store::{format, resolve},
 };
 use std::{collections::BTreeSet, path::Path};
 
@@ -122,15 +122,22 @@ fn outdate_migrations(tx: &mut Transaction<'_>, operation: &VolumeOperation) -> 
     }
     let mut migrations = BTreeSet::new();
     for volume in &operation.volumes {
-        migrations.extend(completion::migrations_on(tx.base(), &volume.name));
+        let affected = completion::migrations_on(tx.base(), &volume.name);
+        migrations.extend(affected.into_iter().map(|service| service.spec.name.as_str()));
         for revision in completion::forget_data(&tx.view, &volume.name) {
             tx.put(revision);
         }
     }
-    match Vec::from_iter(migrations).join(", ") {
-        names if names.is_empty() => names,
-        names => format!("the restored data may lack the changes of {names}; the next deploy repeats them"),
+    if migrations.is_empty() {
+        return String::new();
     }
+    // Older entry formats cannot record the restore for the next deploy.
+    let remedy = match tx.view.version() >= format::OUTCOMES {
+        true => "the next deploy repeats them",
+        false => "repeat each with `shoal service update --force NAME`",
+    };
+    let names = Vec::from_iter(migrations).join(", ");
+    format!("the restored data may lack the changes of {names}; {remedy}")
 }
 
 /// Ends the backup that follows a restore, so that it does not block the user's next attempt. It stays due.

@@ -27,9 +27,12 @@ fn a_migration_runs_once_more_after_a_restore_of_its_database() {
             .retain(|_| names_database);
         let (mut world, _) = migrated(ENTRY_VERSION, &spec);
         assert_eq!(deploy(&mut world, &spec), [""; 0]);
+        assert!(!is_outdated(&world));
         assert!(restore_data(&mut world).contains("may lack the changes of shop_migrate"));
+        assert!(is_outdated(&world));
         assert_eq!(deploy(&mut world, &spec), [RUNS_AGAIN]);
         complete_migration(&mut world);
+        assert!(!is_outdated(&world));
         assert_eq!(deploy(&mut world, &spec), [""; 0]);
     }
 }
@@ -38,12 +41,31 @@ fn a_migration_runs_once_more_after_a_restore_of_its_database() {
 fn a_migration_runs_again_on_a_new_volume_of_the_same_name() {
     let spec = shop("data");
     let (mut world, node) = migrated(ENTRY_VERSION, &spec);
-    let old = identity::of(world.view().node(&node).unwrap(), "data").cloned();
-    describe(&mut world, &node, |description| {
-        (description.data, description.released_data) = ([].into(), old.into_iter().collect());
-    });
-    report(&mut world, &node, "data", 2, Some(("shop_db", 1)));
+    replace_data(&mut world, &node);
+    assert!(is_outdated(&world));
     assert_eq!(deploy(&mut world, &spec), [RUNS_AGAIN]);
+}
+
+#[test]
+fn data_that_is_reported_after_the_migration_is_not_confused_with_a_later_volume() {
+    let spec = shop("data");
+    let mut world = World::new(1);
+    let node = add_node(&mut world, "n1");
+    deploy(&mut world, &spec);
+    complete_migration(&mut world);
+    report(&mut world, &node, "data", 1, Some(("shop_db", 1)));
+    assert_eq!(deploy(&mut world, &spec), [""; 0]);
+    replace_data(&mut world, &node);
+    assert_eq!(deploy(&mut world, &spec), [RUNS_AGAIN]);
+}
+
+#[test]
+fn a_restore_that_the_entry_format_cannot_record_says_how_to_repeat_the_migration() {
+    let (mut world, _) = migrated(PREVIOUS_RELEASE, &shop("data"));
+    assert_eq!(
+        restore_data(&mut world),
+        "the restored data may lack the changes of shop_migrate; repeat each with `shoal service update --force NAME`"
+    );
 }
 
 #[test]
@@ -142,4 +164,20 @@ fn restore_data(world: &mut World) -> String {
     }
     advance(world, &id, complete(0));
     world.view().volume_operation(&id).unwrap().error.clone()
+}
+
+/// Reports that the volume was removed and created again.
+fn replace_data(world: &mut World, node: &NodeId) {
+    let old = identity::of(world.view().node(node).unwrap(), "data").cloned();
+    describe(world, node, |description| {
+        (description.data, description.released_data) = ([].into(), old.into_iter().collect());
+    });
+    report(world, node, "data", 2, Some(("shop_db", 1)));
+}
+
+fn is_outdated(world: &World) -> bool {
+    let problems = world.problems();
+    problems
+        .iter()
+        .any(|problem| problem == "service shop_migrate: migration-outdated")
 }

@@ -2,7 +2,8 @@
 //!
 //! After a command that exits with 0 and reports no loss, every mount must show the records that it had, every backup that
 //! the owner's policy keeps must exist, and the tasks must run the image that the command built. After a command that
-//! fails, deploying the previous project must bring all of that back.
+//! fails, deploying the previous project must bring all of that back. A deploy must repeat the migration if data was
+//! restored or replaced since its last run.
 
 mod layout;
 
@@ -52,6 +53,10 @@ struct Refactorer<'a> {
     records: Vec<String>,
     /// The ids of the backups that must exist, by volume.
     backups: BTreeMap<String, BTreeSet<String>>,
+    /// The ids of the migration's tasks after the last deploy.
+    migrations: BTreeSet<String>,
+    /// Whether data has been restored or replaced since that deploy.
+    is_migration_due: bool,
 }
 
 #[test]
@@ -85,6 +90,8 @@ fn run_round(testbed: &Testbed, seed: u64) -> Result<()> {
         records: vec![String::new(); deployed.mounts.len()],
         deployed,
         backups: BTreeMap::new(),
+        migrations: BTreeSet::new(),
+        is_migration_due: true,
     };
     operator.redeploy()?;
     for version in 1..=STEPS {
@@ -138,6 +145,7 @@ impl Refactorer<'_> {
         );
         let previous = std::mem::replace(&mut self.deployed, layout);
         self.check(reports_loss(&outcome))?;
+        self.check_migration()?;
         match course {
             Course::ThenRollback => self.roll_back(previous)?,
             Course::ThenRestore => self.restore()?,
@@ -172,7 +180,8 @@ impl Refactorer<'_> {
             "the previous project does not run: {}",
             outcome.stderr
         );
-        self.check(false)
+        self.check(false)?;
+        self.check_migration()
     }
 
     fn drain(&self, node: &str) -> Result<()> {
@@ -218,6 +227,11 @@ impl Refactorer<'_> {
             .context("the project has no volume")?;
         self.must(&format!("volume backup {volume}"))?;
         self.must(&format!("volume restore {volume}"))?;
+        ensure!(
+            self.is_migration_listed()?,
+            "`status` does not list the migration"
+        );
+        self.is_migration_due = true;
         self.check(false)
     }
 
@@ -269,6 +283,7 @@ impl Refactorer<'_> {
                 has_loss || found == *expected,
                 "expected {expected:?} in {mount:?}, found {found:?}"
             );
+            self.is_migration_due |= found != *expected;
             *expected = found + &record;
         }
         let known = std::mem::take(&mut self.backups);
@@ -285,6 +300,24 @@ impl Refactorer<'_> {
             self.backups.insert(volume, found);
         }
         Ok(())
+    }
+
+    /// Checks the migration after a deploy that has succeeded.
+    fn check_migration(&mut self) -> Result<()> {
+        let listed = self.must("service ps -q shop_migrate")?;
+        let tasks = BTreeSet::from_iter(listed.lines().map(str::to_owned));
+        ensure!(
+            !self.is_migration_due || !tasks.is_subset(&self.migrations),
+            "the migration has not run on the new data"
+        );
+        ensure!(!self.is_migration_listed()?, "`status` still lists the migration");
+        (self.migrations, self.is_migration_due) = (tasks, false);
+        Ok(())
+    }
+
+    fn is_migration_listed(&self) -> Result<bool> {
+        let status = self.testbed.run(Role::Admin, "status")?;
+        Ok(status.stdout.contains("service shop_migrate: migration-outdated"))
     }
 
     fn exec(&self, service: &str, script: &str) -> Result<String> {

@@ -99,7 +99,8 @@ impl Layout {
         named.map(|(index, mount)| (index, format!("shop_{}", mount.source)))
     }
 
-    /// Returns the compose file's path in the project, and its content.
+    /// Returns the compose file's path in the project, and its content. Its migration never changes, and reaches all data
+    /// through its dependencies.
     pub(super) fn compose(&self) -> (&'static str, Value) {
         let (path, top) = if self.is_nested {
             ("deploy/compose.yaml", "..")
@@ -128,6 +129,13 @@ impl Layout {
                 file["volumes"][source] = json!({});
             }
         }
+        let owners = Vec::from_iter(services.keys());
+        file["services"]["migrate"] =
+            json!({"image": "busybox:1", "command": ["true"], "restart": "no", "depends_on": owners});
+        file["services"]["site"] = service(&[]);
+        file["services"]["site"]["image"] = json!("busybox:1");
+        file["services"]["site"]["depends_on"] =
+            json!({"migrate": {"condition": "service_completed_successfully"}});
         for (name, mounts) in services {
             let mut spec = service(&mounts);
             spec["build"] = json!(format!("{top}/image"));
