@@ -3,7 +3,7 @@
 //!
 //! "Data" here is a named volume, or a bind-mounted directory that its node reports as holding data. A
 //! directory is named by its path. Every node reports the data that it has, and a service records the node of
-//! each replica (`Service::volume_nodes`). Used by the slot orchestrator, the scheduler and `explain`.
+//! each replica (`Service::volume_nodes`). `placement` combines these records with the reasons to wait.
 
 pub mod backups;
 pub mod chores;
@@ -13,10 +13,11 @@ pub mod history;
 pub mod holds;
 pub mod identity;
 pub(crate) mod owners;
+pub(crate) mod placement;
 pub mod policy;
 pub mod replacement;
 mod sharing;
-pub(crate) mod unclaimed;
+mod unclaimed;
 pub mod usage;
 pub mod writers;
 

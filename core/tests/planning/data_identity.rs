@@ -155,6 +155,23 @@ fn two_copies_that_could_be_the_data_need_a_choice() {
 }
 
 #[test]
+fn a_deploy_warns_that_its_task_will_wait_for_a_choice_between_copies() {
+    let (mut world, [one, two, _]) = three_nodes();
+    report(&mut world, &one, "data", 1, Some(("shop_db", 1)));
+    report(&mut world, &two, "data", 2, Some(("shop_db", 1)));
+    let spec = StackSpec {
+        name: "shop".into(),
+        services: [("db".to_owned(), service("db", 1, volume("data")))].into(),
+        ..StackSpec::default()
+    };
+    let text = super::deploys::review(&mut world, spec);
+    assert!(
+        text.contains("the task of shop_db waits, because nodes"),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_task_waits_if_its_data_is_split_or_excluded() {
     let (mut world, [one, two, _]) = three_nodes();
     report(&mut world, &one, "data", 1, Some(("db", 1)));

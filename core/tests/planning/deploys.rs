@@ -437,7 +437,7 @@ pub(super) fn backed_up() -> World {
 
 /// Deploys a stack and returns the warnings about its data. Every image has a `VOLUME`, `/nfs` is a network file
 /// system, the folder `/existing` exists, and Docker has the volume `former`.
-fn review(world: &mut World, spec: StackSpec) -> String {
+pub(super) fn review(world: &mut World, spec: StackSpec) -> String {
     let before = world.view().clone();
     world.request(&deploy(spec)).unwrap();
     let after = world.view();

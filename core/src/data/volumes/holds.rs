@@ -3,7 +3,7 @@
 //! An operation stops the tasks that use its volumes by evicting them. Their replacements stay unscheduled
 //! until it ends.
 
-use super::{DataLocation, identity, is_path, names, reports};
+use super::{DataLocation, identity, is_path, names, placement::DataWait, reports};
 use crate::{
     data::mirror::{self, placement},
     model::{
@@ -58,21 +58,38 @@ pub fn incoming_tasks<'a>(view: &'a StoreView, node: &'a NodeId) -> impl Iterato
     })
 }
 
-/// Describes why an unscheduled task, whose data is at `locations`, must wait for the cluster's records.
-pub(crate) fn wait_reason(view: &StoreView, task: &Task, locations: &[DataLocation]) -> Option<String> {
+/// Describes why a task that no data ties to a node must wait for the cluster's records.
+pub(crate) fn wait_reason(view: &StoreView, task: &Task) -> Option<String> {
+    let spec = &view.revision(&task.revision_key())?.task;
+    wait(view, &task.service, &task.slot, spec, &[]).map(|wait| wait.detail)
+}
+
+/// Returns why a replica whose data is at `locations` must wait for the cluster's records.
+pub(super) fn wait(
+    view: &StoreView,
+    service: &ServiceId,
+    slot: &Slot,
+    spec: &TaskSpec,
+    locations: &[DataLocation],
+) -> Option<DataWait> {
     if view.cluster_volumes().next().is_none() && holding(view).next().is_none() {
         return None;
     }
-    let spec = &view.revision(&task.revision_key())?.task;
+    let temporary = |detail: String| {
+        Some(DataWait {
+            detail,
+            needs_user: false,
+        })
+    };
     if let Some(reason) = placement::wait_reason(view, &spec.container, None) {
-        return Some(reason);
+        return temporary(reason);
     }
-    let owner = (&task.service, &task.slot);
+    let owner = (service, slot);
     let may_run_on = |node: &NodeId| locations.is_empty() || locations.iter().any(|it| it.node == *node);
     for operation in holding(view) {
         let mut nodes = operation.nodes().into_iter().filter(|node| may_run_on(node));
         if let Some(volume) = nodes.find_map(|node| used_volume(view, operation, owner, (node, spec))) {
-            return Some(format!(
+            return temporary(format!(
                 "a {} of volume {volume} is in progress",
                 operation.kind.name()
             ));
@@ -90,7 +107,7 @@ pub(crate) fn wait_reason(view: &StoreView, task: &Task, locations: &[DataLocati
                 .filter_map(|copy| stale_node(view, volume, copy));
             if let Some(node) = copies.find(|node| may_run_on(&node.id)) {
                 let host = node.name();
-                return Some(format!(
+                return temporary(format!(
                     "an outdated copy of volume {name} on node {host} is being set aside"
                 ));
             }
@@ -98,10 +115,14 @@ pub(crate) fn wait_reason(view: &StoreView, task: &Task, locations: &[DataLocati
                 view.node(&at.node)
                     .is_some_and(|node| is_stray(view, node, &at.volume))
             };
-            locations
+            let detail = locations
                 .iter()
                 .all(is_stray)
-                .then(|| describe_loss(view, volume))?
+                .then(|| describe_loss(view, volume))??;
+            Some(DataWait {
+                detail,
+                needs_user: true,
+            })
         })
 }
 

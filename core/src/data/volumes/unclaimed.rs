@@ -141,10 +141,14 @@ fn needs_this_copy(
         })
 }
 
-/// Describes the choice that a user must make if several of `locations` could be the data that the task writes to.
-pub(crate) fn ambiguity(view: &StoreView, task: &Task, locations: &[DataLocation]) -> Option<String> {
+/// Describes the choice that a user must make if several of `locations` could be the data that the replica writes to.
+pub(super) fn ambiguity(
+    view: &StoreView,
+    service: &Service,
+    slot: &Slot,
+    locations: &[DataLocation],
+) -> Option<String> {
     let name = &locations.get(1)?.volume;
-    let service = view.service(&task.service)?;
     let is_only_writer = replica_count(service) <= 1
         && service.spec.task.container.mounts.iter().any(|mount| {
             !mount.read_only
@@ -153,8 +157,7 @@ pub(crate) fn ambiguity(view: &StoreView, task: &Task, locations: &[DataLocation
     let is_rival = |node: &&Arc<Node>| {
         identity::record(node, name).is_some_and(|record| {
             let is_unused = record.writers.keys().all(|it| view.service_by_name(it).is_none());
-            has_written(view, (service, &task.slot), node, name)
-                || (record.filled && is_unused && is_only_writer)
+            has_written(view, (service, slot), node, name) || (record.filled && is_unused && is_only_writer)
         })
     };
     let rivals = locations

@@ -371,7 +371,7 @@ fn promote(
     }
     if sharing::awaits_shared_container(task) {
         // The scheduler holds replicas back.
-        match volumes::holds::wait_reason(draft.view(), task, &[]).filter(|_| service.spec.mode.is_global()) {
+        match volumes::holds::wait_reason(draft.view(), task).filter(|_| service.spec.mode.is_global()) {
             Some(_) => waits.wake_at(Some(draft.now.after(POLL_INTERVAL))),
             None => sharing::assign_shared_container(draft, &mut next),
         }

@@ -11,7 +11,11 @@ use super::{
     table::NodeTable,
 };
 use crate::{
-    data::volumes::{self, holds, usage},
+    data::volumes::{
+        self, holds,
+        placement::{self, DataPlacement},
+        usage,
+    },
     model::{
         Affinity, DesiredState, Node, NodeId, RevisionKey, Service, ServiceId, Slot, StackId, Task,
         Timestamp, UpdateOrder,
@@ -95,20 +99,15 @@ pub(super) fn plan(view: &StoreView, table: &NodeTable, task: &Task, now: Timest
         group.reunite(&[service]);
         return group.solve(table, Vec::new());
     }
-    let locations = volumes::locations(view, task);
-    if holds::wait_reason(view, task, &locations).is_some() {
-        return None;
-    }
-    if task.node.is_some() && locations.is_empty() {
-        return None;
-    }
-    let mut nodes = group.candidates(table, service, &task.slot);
-    if !locations.is_empty() {
-        nodes = locations
-            .iter()
-            .filter_map(|it| Some(view.node(&it.node)?.as_ref()))
-            .collect();
-    }
+    let nodes = match placement::of_task(view, task) {
+        DataPlacement::Wait(_) => return None,
+        DataPlacement::Anywhere if task.node.is_some() => return None,
+        DataPlacement::Anywhere => group.candidates(table, service, &task.slot),
+        DataPlacement::On(locations) => {
+            let nodes = locations.iter().filter_map(|location| view.node(&location.node));
+            nodes.map(AsRef::as_ref).collect()
+        }
+    };
     let plans = nodes
         .into_iter()
         .filter_map(|node| group.admit(table, &[(service, &task.slot)], node));

@@ -1,6 +1,6 @@
 //! Places tasks on the node that has their data, and keeps them pending while that node cannot accept them.
 //!
-//! `crate::data::volumes` determines which nodes have a task's data.
+//! `crate::data::volumes::placement` determines which nodes have a task's data.
 
 use super::{
     Requirements, Scheduler, assign, filter,
@@ -9,7 +9,10 @@ use super::{
     table::{NodeInfo, NodeTable},
 };
 use crate::{
-    data::volumes::{self, DataLocation, creation, holds, unclaimed},
+    data::volumes::{
+        self, DataLocation, creation, holds,
+        placement::{self, DataPlacement},
+    },
     model::{
         Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode, constraint,
     },
@@ -72,8 +75,9 @@ impl Scheduler {
     ) -> bool {
         let placement = match requirements.has_data {
             true => choose(&self.table, draft.view(), task, (requirements, draft.now)),
-            false => holds::wait_reason(draft.view(), task, &[])
-                .map_or(VolumePlacement::Any, VolumePlacement::Wait),
+            false => {
+                holds::wait_reason(draft.view(), task).map_or(VolumePlacement::Any, VolumePlacement::Wait)
+            }
         };
         match placement {
             VolumePlacement::Node(node) => {
@@ -98,7 +102,7 @@ pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Ti
     }
     let revision = view.revision(&task.revision_key())?;
     if !volumes::has_data(view, &revision.task.container) {
-        return holds::wait_reason(view, task, &[]);
+        return holds::wait_reason(view, task);
     }
     match choose(table, view, task, (&Requirements::of(view, revision), now)) {
         VolumePlacement::Wait(detail) => Some(detail),
@@ -120,7 +124,11 @@ pub(super) fn preassigned_obstacle(
     else {
         return creation::obstacle(view, task, node);
     };
-    let locations = volumes::locations(view, task);
+    let locations = match placement::of_task(view, task) {
+        DataPlacement::Wait(wait) => return Some(wait.detail),
+        DataPlacement::On(locations) => locations,
+        DataPlacement::Anywhere => Vec::new(),
+    };
     let elsewhere = locations
         .first()
         .filter(|_| locations.iter().all(|it| it.node != node.id));
@@ -128,7 +136,7 @@ pub(super) fn preassigned_obstacle(
         node: there, volume, ..
     }) = elsewhere
     else {
-        return holds::wait_reason(view, task, &locations).or_else(|| creation::obstacle(view, task, node));
+        return creation::obstacle(view, task, node);
     };
     let requirements = Requirements::of(view, view.revision(&task.revision_key())?);
     if let VolumePlacement::Wait(detail) = choose(table, view, task, (&requirements, now)) {
@@ -148,12 +156,11 @@ fn choose(
     task: &Task,
     (requirements, now): (&Requirements, Timestamp),
 ) -> VolumePlacement {
-    let locations = volumes::locations(view, task);
-    if let Some(reason) =
-        holds::wait_reason(view, task, &locations).or_else(|| unclaimed::ambiguity(view, task, &locations))
-    {
-        return VolumePlacement::Wait(reason);
-    }
+    let locations = match placement::of_task(view, task) {
+        DataPlacement::Wait(wait) => return VolumePlacement::Wait(wait.detail),
+        DataPlacement::On(locations) => locations,
+        DataPlacement::Anywhere => Vec::new(),
+    };
     let mut locations: Vec<(&DataLocation, &NodeInfo)> = locations
         .iter()
         .filter_map(|location| Some((location, table.get(&location.node)?)))

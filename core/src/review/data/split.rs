@@ -7,7 +7,11 @@ use super::{DataReview, Survey, mounts::DataMount, subject};
 use crate::{
     data::{
         host_paths,
-        volumes::{creation, identity, is_allowed, is_path, locations_of_slot, names, project_volumes},
+        volumes::{
+            creation, identity, is_allowed, is_path, names,
+            placement::{self, DataPlacement},
+            project_volumes,
+        },
     },
     model::{Availability, HostPath, MountSource, Node, Service, Slot, constraint},
     review::{Finding, FindingCode},
@@ -59,7 +63,14 @@ fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
     if names.is_empty() || service.spec.mode.is_global() || max_tasks(service) == 0 {
         return None;
     }
-    let obstacles = locations_of_slot(view, service, &slot, spec).into_iter().map(|location| {
+    let locations = match placement::of_slot(view, service, &slot, spec) {
+        DataPlacement::On(locations) => locations,
+        DataPlacement::Wait(wait) if wait.needs_user => {
+            return Some(format!("the task of {name} waits, because {}", wait.detail));
+        }
+        DataPlacement::Wait(_) | DataPlacement::Anywhere => return None,
+    };
+    let obstacles = locations.into_iter().map(|location| {
         let node = view.node(&location.node).filter(|_| location.exists)?;
         let (first, here) = (location.volume, node.name());
         if !is_allowed(node, spec) {
