@@ -4,14 +4,14 @@
 //! Heartbeats are not replicated; only the resulting `NodeState` is.
 
 use super::{
-    DataId, DataRecord, GenericResources, Labels, Meta, NodeCondition, NodeId, PublicKey, PublishedPort,
-    Resources, Timestamp, WallTime, reason_texts::UNPUBLISHED_PORT,
+    DataId, DataRecord, GenericResources, Labels, Meta, NodeCondition, NodeId, PublicKey, Resources,
+    Timestamp, WallTime, reason_texts::UNPUBLISHED_PORT,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -219,19 +219,6 @@ impl NodeProblem {
             remedy: "stop the program that holds the port, or publish another port".to_owned(),
             kind: Some(NodeProblemKind::UnpublishedPort),
         }
-    }
-
-    /// Returns why the node cannot bind `port`, if that is the problem.
-    pub fn about_port(&self, port: &PublishedPort) -> Option<&str> {
-        let number = port.published;
-        let address = port.host_ip.map_or_else(
-            || number.to_string(),
-            |ip| SocketAddr::new(ip, number).to_string(),
-        );
-        let reason = self.what.strip_prefix(UNPUBLISHED_PORT)?;
-        reason
-            .starts_with(&format!("{address}/{}", port.protocol.name()))
-            .then_some(reason)
     }
 }
 

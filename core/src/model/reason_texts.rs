@@ -3,7 +3,11 @@
 //! Releases before entry format 19 match these texts, so every release still writes them, and none may change. No other
 //! module may decide anything by a message.
 
-use super::{NodeProblem, NodeProblemKind, TaskReason, TaskState, TaskStatus, Wait, WaitCause};
+use super::{
+    NodeProblem, NodeProblemKind, PublishedPort, TaskReason, TaskState, TaskStatus, UpdateStatus, Wait,
+    WaitCause,
+};
+use std::net::SocketAddr;
 
 /// The prefix of the error of a task that failed its health check, and the message of such a standalone container.
 pub const UNHEALTHY: &str = "unhealthy";
@@ -40,6 +44,19 @@ const DISTANT_PEER: &str = "the round-trip time to ";
 
 /// The prefix of the subject of a deploy's change to a mirror.
 pub const MIRROR_SUBJECT: &str = "mirror of volume ";
+
+/// Separates the message of an update from the reason why it cannot finish.
+const BLOCKED_SEPARATOR: &str = "; cannot finish: ";
+
+/// Returns a proxy's report that a task of the service refuses connections.
+pub fn describe_unreachable(service: &str, port: u16) -> String {
+    format!("a task of {service} accepts no connections: check that it listens on 0.0.0.0:{port}")
+}
+
+/// Returns the service that a report of [`describe_unreachable`] names.
+pub(crate) fn unreachable_service(report: &str) -> Option<&str> {
+    report.strip_prefix("a task of ")?.split(' ').next()
+}
 
 /// Returns the reason that the texts of a task's status imply.
 pub fn task_reason(state: TaskState, message: &str, error: Option<&str>) -> Option<TaskReason> {
@@ -87,6 +104,38 @@ impl NodeProblem {
             .into_iter()
             .filter(|(prefix, _)| self.what.starts_with(prefix));
         self.kind.or_else(|| matching.next().map(|(_, kind)| kind))
+    }
+
+    /// Returns why the node cannot bind `port`, if that is the problem.
+    pub fn about_port(&self, port: &PublishedPort) -> Option<&str> {
+        let number = port.published;
+        let address = port.host_ip.map_or_else(
+            || number.to_string(),
+            |ip| SocketAddr::new(ip, number).to_string(),
+        );
+        let reason = self.what.strip_prefix(UNPUBLISHED_PORT)?;
+        reason
+            .starts_with(&format!("{address}/{}", port.protocol.name()))
+            .then_some(reason)
+    }
+}
+
+impl UpdateStatus {
+    /// Returns why the update cannot finish without user action, if it is blocked.
+    pub fn blocked(&self) -> Option<&str> {
+        self.message
+            .split_once(BLOCKED_SEPARATOR)
+            .map(|(_, reason)| reason)
+    }
+
+    /// Records in the message why the update cannot finish, or removes that part.
+    pub fn set_blocked(&mut self, reason: Option<&str>) {
+        if let Some(at) = self.message.find(BLOCKED_SEPARATOR) {
+            self.message.truncate(at);
+        }
+        if let Some(reason) = reason {
+            self.message.extend([BLOCKED_SEPARATOR, reason]);
+        }
     }
 }
 

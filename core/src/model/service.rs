@@ -395,28 +395,6 @@ pub struct UpdateStatus {
     pub rollback_origin: Option<RollbackOrigin>,
 }
 
-/// Separates the message of an update from the reason why it cannot finish.
-const BLOCKED_SEPARATOR: &str = "; cannot finish: ";
-
-impl UpdateStatus {
-    /// Returns why the update cannot finish without user action, if it is blocked.
-    pub fn blocked(&self) -> Option<&str> {
-        self.message
-            .split_once(BLOCKED_SEPARATOR)
-            .map(|(_, reason)| reason)
-    }
-
-    /// Records in the message why the update cannot finish, or removes that part.
-    pub fn set_blocked(&mut self, reason: Option<&str>) {
-        if let Some(at) = self.message.find(BLOCKED_SEPARATOR) {
-            self.message.truncate(at);
-        }
-        if let Some(reason) = reason {
-            self.message.extend([BLOCKED_SEPARATOR, reason]);
-        }
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum UpdateState {
     Updating,

@@ -14,7 +14,7 @@ pub use redaction::redact;
 pub use services::of_service;
 
 use crate::{
-    model::{HostCertificate, NodeId, Timestamp, UserRights, WallTime},
+    model::{HostCertificate, NodeId, Timestamp, UserRights, WallTime, reason_texts},
     routing::routes,
     store::{Object, StoreView, user_scope},
 };
@@ -119,7 +119,7 @@ pub fn of_routes(view: &StoreView, proxies: &BTreeMap<NodeId, String>) -> Vec<Pr
         .filter_map(|(id, it)| Some((view.node(id)?.name(), it)))
     {
         for part in report.split("; ").filter(|part| !part.is_empty()) {
-            match routes::unreachable_service(part) {
+            match reason_texts::unreachable_service(part) {
                 Some(name) => drop(services.insert(name, format!("node {node}: {part}"))),
                 None => add(Subject::Node(node.to_owned()), part.to_owned()),
             }

@@ -279,13 +279,3 @@ pub fn auth_target<'a, T>(
         .max_by_key(|(_, route, _)| route.path.len())
         .map(|(.., target)| target)
 }
-
-/// Returns a proxy's report that a task of the service refuses connections.
-pub fn describe_unreachable(service: &str, port: u16) -> String {
-    format!("a task of {service} accepts no connections: check that it listens on 0.0.0.0:{port}")
-}
-
-/// Returns the service that a report of [`describe_unreachable`] names.
-pub(crate) fn unreachable_service(report: &str) -> Option<&str> {
-    report.strip_prefix("a task of ")?.split(' ').next()
-}

@@ -212,7 +212,7 @@ impl Pool {
                     ""
                 }
             })
-            .map(|how| shoal_core::routing::routes::describe_unreachable(name, port) + how)
+            .map(|how| shoal_core::model::reason_texts::describe_unreachable(name, port) + how)
     }
 
     pub(crate) fn held(&self) -> usize {
