@@ -94,7 +94,10 @@ fn departure(change: &Transition<'_>, old: &MountedData<'_>, arrivals: &Arrivals
     };
     let mounts = MountedData::all(change.after, service);
     if let Some(new) = mounts.iter().find(|new| new.target() == target) {
-        return (new.files != old.files).then(|| replacement(change, old, new));
+        return match new.files == old.files {
+            true => redirected(old, service),
+            false => Some(replacement(change, old, new)),
+        };
     }
     if let Some(path) = mounts
         .iter()
@@ -109,6 +112,27 @@ fn departure(change: &Transition<'_>, old: &MountedData<'_>, arrivals: &Arrivals
         );
         FindingCode::DataUnmounted.about(&old.name, message)
     })
+}
+
+/// Describes a variable such as `PGDATA` that sends the program to another folder, into or out of its unchanged mount.
+fn redirected(old: &MountedData<'_>, service: &Service) -> Option<Finding> {
+    let [before, after] = [old.service, service].map(|service| &service.spec.task.container.env);
+    let names = before.keys().chain(after.keys());
+    let name = names
+        .filter(|name| name.contains("DATA") && !old.mount.read_only)
+        .find(|name| {
+            let values = [before, after].map(|variables| variables.get(*name).map(Path::new));
+            // An image's own default is usually the path of its mount.
+            let [was, is] = values.map(|value| value.unwrap_or(old.target()));
+            was != is
+                && was.starts_with(old.target())
+                && values.iter().flatten().any(|path| path.starts_with(old.target()))
+        })?;
+    let message = format!(
+        "{name} of {} names another folder, but the files of {old} stay where they are; the program may start without them",
+        service.spec.name
+    );
+    Some(FindingCode::MountMoved.about(&old.name, message))
 }
 
 /// Describes data that appears at another path. Unless the program or its settings change too, it will look in the old place.
@@ -134,7 +158,8 @@ fn moved(old: &MountedData<'_>, service: &Service, path: &Path) -> Finding {
 fn replacement(change: &Transition<'_>, old: &MountedData<'_>, new: &MountedData<'_>) -> Finding {
     let kind = if new.is_new(change.before) { "the new " } else { "" };
     let remedy = match old.mount.source {
-        MountSource::Volume { .. } if !change.is_rollback => {
+        // A volume that binds a folder is that folder, whatever its name is.
+        MountSource::Volume { .. } if !change.is_rollback && !volumes::is_path(&old.name) => {
             format!("; to keep using them, mount a volume with `name: {}`", old.name)
         }
         MountSource::Volume { .. }

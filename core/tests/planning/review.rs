@@ -94,6 +94,28 @@ fn a_moved_mount_gets_a_warning_unless_the_program_changes_too() {
 }
 
 #[test]
+fn a_variable_that_names_another_folder_of_the_data_gets_a_warning() {
+    for (name, folder, is_moved) in [
+        ("PGDATA", "/sub", true),
+        ("PGDATA", "/", false),
+        ("LOG", "/sub", false),
+        ("DATABASE", "2", false),
+    ] {
+        let mut world = cluster(1);
+        codes(&mut world, &without_backups(|_| {}));
+        let edited = without_backups(|spec| {
+            let value = format!("{}{folder}", mount(spec).target);
+            db(spec).task.container.env.insert(name.into(), value);
+        });
+        assert_eq!(
+            codes(&mut world, &edited),
+            Vec::from_iter(is_moved.then_some(FindingCode::MountMoved)),
+            "{name}"
+        );
+    }
+}
+
+#[test]
 fn a_rename_of_a_service_and_its_volume_is_a_loss_without_pruning_too() {
     let mut world = cluster(1);
     codes(&mut world, &deploy(shop(|_| {})));
