@@ -44,7 +44,11 @@ pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<bool, Failure> {
         if mount.options().iter().flatten().any(|option| option == "rro") {
             read_only.push(target.clone());
         }
-        changed |= inherit_tmpfs_mode(mount, tree.mode(&target));
+        let covered = tree.mode(&target);
+        if covered.is_none() && inherits_mode(mount) {
+            tree.create_tmpfs_mount_point(&target);
+        }
+        changed |= inherit_tmpfs_mode(mount, covered);
         let is_bind = mount.typ().as_deref() == Some("bind");
         let source = mount.source().as_ref().filter(|_| is_bind);
         tree.mounted.push((
@@ -63,17 +67,41 @@ pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<bool, Failure> {
 /// Gives a tmpfs the mode of the directory that it covers, unless a mode is specified, as runc does. Returns
 /// whether `mount` changed.
 fn inherit_tmpfs_mode(mount: &mut Mount, covered: Option<u32>) -> bool {
-    let mut options = mount.options().clone().unwrap_or_default();
-    let has_mode = options.iter().any(|option| option.starts_with("mode="));
-    let Some(mode) = covered.filter(|_| mount.typ().as_deref() == Some("tmpfs") && !has_mode) else {
+    let Some(mode) = covered.filter(|_| inherits_mode(mount)) else {
         return false;
     };
+    let mut options = mount.options().clone().unwrap_or_default();
     options.push(format!("mode={mode:o}"));
     mount.set_options(Some(options));
     true
 }
 
+fn inherits_mode(mount: &Mount) -> bool {
+    let mut options = mount.options().iter().flatten();
+    mount.typ().as_deref() == Some("tmpfs") && !options.any(|option| option.starts_with("mode="))
+}
+
 impl MountTree {
+    /// Creates a missing mount point with the default mode of a tmpfs. It may outlive this run, and a later tmpfs then
+    /// inherits its mode. The mount itself reports a failure. No folder of the host becomes writable for everyone.
+    fn create_tmpfs_mount_point(&self, target: &Path) -> Option<()> {
+        let mut mounts = self.mounted.iter().skip(1);
+        if mounts.any(|(mount_point, _)| target.starts_with(mount_point)) {
+            return None;
+        }
+        let missing = Vec::from_iter(target.ancestors().take_while(|path| self.open(path).is_none()));
+        for path in missing.into_iter().rev() {
+            let (parent, name) = (self.open(path.parent()?)?, path.file_name()?);
+            let mode = Mode::from_raw_mode(if path == target { 0o1777 } else { 0o755 });
+            rustix::fs::mkdirat(&parent, name, mode).ok()?;
+            let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let created = rustix::fs::openat(&parent, name, flags, Mode::empty()).ok()?;
+            // Override the umask.
+            rustix::fs::fchmod(created, mode).ok()?;
+        }
+        Some(())
+    }
+
     /// Returns the tree with only the root file system mounted.
     pub(crate) fn from_rootfs() -> Result<Self, Failure> {
         let root = open_path(Path::new(layout::ROOTFS)).context("opening the root file system")?;
@@ -144,7 +172,7 @@ impl MountTree {
     fn open(&self, path: &Path) -> Option<OwnedFd> {
         let mut newest_first = self.mounted.iter().rev();
         let (mount_point, directory) = newest_first.find(|(mount_point, _)| path.starts_with(mount_point))?;
-        let inside = path.strip_prefix(mount_point).ok()?;
+        let inside = Path::new(".").join(path.strip_prefix(mount_point).ok()?);
         let fd = openat2(
             directory.as_ref()?,
             inside,
