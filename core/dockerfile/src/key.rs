@@ -13,7 +13,7 @@ use std::fmt;
 
 /// The version of the rules by which steps change files. Raise it whenever the same step gives another result,
 /// so that the results of earlier releases are not reused.
-const STEP_RULES_VERSION: u32 = 2;
+const STEP_RULES_VERSION: u32 = 3;
 
 /// The cache key of the file system after a step.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -60,7 +60,12 @@ impl CopyOperation<'_> {
         let target = tree::resolve(self.target, Path::new(&self.step.target))?;
         let mut copy = TreeCopy::new(self.target, filter, self.overrides());
         if kind == FileType::Directory {
+            let is_new = open_directory(self.target, &target).is_err();
             let to = tree::make_directories(self.target, &target, self.owner)?;
+            if is_new && self.step.chmod.is_some() {
+                let mode = self.overrides().mode(stat.st_mode, true);
+                rustix::fs::fchmod(&to, mode).map_err(file_error("set the mode of", &target))?;
+            }
             return copy.copy_contents(open(OFlags::DIRECTORY)?, (to, target));
         }
         if kind == FileType::RegularFile && self.step.add && self.step.options.unpack != Some(false) {
