@@ -20,11 +20,17 @@ use zeroize::Zeroizing;
 use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 
+/// Linux's limit for one variable, with its name, `=` and a NUL.
+const MAX_VARIABLE_BYTES: usize = 128 << 10;
+
 /// Metadata of a secret or config file. The content is not part of the spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PayloadFile {
     /// Absolute path in the container.
     pub target: PathBuf,
+    /// The environment variable that gets the content. There is then no file at `target`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variable: Option<String>,
     /// Owning user.
     pub uid: u32,
     /// Owning group.
@@ -70,17 +76,35 @@ impl PayloadFiles {
 
     /// Copies the files to a new tmpfs for another container. Blocking.
     pub fn copy(&self) -> io::Result<Self> {
-        let read = |number: usize| {
-            let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-            let mut file = File::from(openat(&self.mount, number.to_string(), flags, Mode::empty())?);
-            // Reserve the full size, so that no reallocation leaves secret data in freed memory.
-            let size = usize::try_from(file.metadata()?.len()).unwrap_or_default();
-            let mut content = Zeroizing::new(Vec::with_capacity(size + 1));
-            file.read_to_end(&mut content)?;
-            Ok(content)
-        };
-        let contents: io::Result<Contents> = (0..self.files.len()).map(read).collect();
+        let contents: io::Result<Contents> = (0..self.files.len()).map(|number| self.read(number)).collect();
         Self::make(self.files.clone(), &contents?)
+    }
+
+    /// Returns the environment variables, each without a final line break. An error does not show the content.
+    pub(crate) fn variables(&self) -> io::Result<Vec<(String, String)>> {
+        let named = self.files.iter().enumerate();
+        let named = named.filter_map(|(number, file)| Some((number, file.variable.as_ref()?)));
+        let variables = named.map(|(number, name)| {
+            let content = self.read(number)?;
+            let text = str::from_utf8(&content).ok();
+            let text = text.filter(|text| !text.contains('\0') && name.len() + text.len() + 2 <= MAX_VARIABLE_BYTES);
+            let text = text.ok_or_else(|| {
+                io::Error::other(format!("expected UTF-8 text of less than 128 KiB without a NUL for {name}; mount it as a file instead"))
+            })?;
+            let line = text.strip_suffix("\r\n").or(text.strip_suffix('\n'));
+            Ok((name.clone(), line.unwrap_or(text).to_owned()))
+        });
+        variables.collect()
+    }
+
+    fn read(&self, number: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+        let mut file = File::from(openat(&self.mount, number.to_string(), flags, Mode::empty())?);
+        // Reserve the full size, so that no reallocation leaves secret data in freed memory.
+        let size = usize::try_from(file.metadata()?.len()).unwrap_or_default();
+        let mut content = Zeroizing::new(Vec::with_capacity(size + 1));
+        file.read_to_end(&mut content)?;
+        Ok(content)
     }
 
     /// Returns whether these are the files that `spec` lists.
@@ -112,7 +136,12 @@ fn write(directory: &OwnedFd, number: usize, payload: &PayloadFile, content: &[u
 pub(crate) fn with_mounts(spec: &ContainerSpec, directory: &RunDir) -> ContainerSpec {
     let mut spec = spec.clone();
     let dir = directory.join(layout::PAYLOADS);
-    let mounts = spec.payloads.iter().enumerate().map(|(number, file)| Mount {
+    let files = spec
+        .payloads
+        .iter()
+        .enumerate()
+        .filter(|(_, file)| file.variable.is_none());
+    let mounts = files.map(|(number, file)| Mount {
         kind: MountKind::Bind,
         source: dir.join(number.to_string()).display().to_string(),
         target: file.target.clone(),
@@ -135,6 +164,7 @@ mod tests {
             return;
         }
         let file = |target: &str, mode| PayloadFile {
+            variable: None,
             target: target.into(),
             uid: 5,
             gid: 6,

@@ -30,9 +30,11 @@ pub(crate) struct Arguments {
 #[command(defer = true)]
 pub(crate) enum Command {
     /// Build and deploy the project in this folder, locally or with --to TARGET
-    Up(commands::stack::up::UpArgs),
+    Up(Box<commands::stack::up::UpArgs>),
     /// Remove the project in this folder, locally or with --to TARGET
     Down(commands::stack::down::DownArgs),
+    /// Run the commands of Docker Compose, locally or with --to TARGET
+    Compose(Box<commands::stack::compose::ComposeCommandArgs>),
     /// Run a one-node cluster on this machine
     #[command(subcommand)]
     Dev(commands::dev::DevCommand),

@@ -160,8 +160,9 @@ pub(crate) async fn run(Arguments { host, mut command }: Arguments) -> Result<()
 #[expect(clippy::too_many_lines, reason = "one line for each command")]
 async fn dispatch(client: Client, command: Command) -> Result<()> {
     match command {
-        Command::Up(args) => Box::pin(stack::up::run(&client, args)).await,
-        Command::Down(args) => stack::down::run(&client, args).await,
+        Command::Up(args) => Box::pin(stack::up::run(&client, *args)).await,
+        Command::Down(args) => Box::pin(stack::down::run(&client, args)).await,
+        Command::Compose(args) => Box::pin(stack::compose::run(&client, *args)).await,
         Command::Dev(command) => dev::run(&client, command).await,
         Command::Cluster(command) => cluster::run(&client, command).await,
         Command::Context(command) => context::run(&client, command).await,

@@ -44,6 +44,9 @@ pub(crate) struct ComposeArgs {
     /// Translate Traefik's labels into routes, and refuse those that have no equivalent; a stack remembers this
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub(crate) traefik_labels: Option<bool>,
+    /// The project's name, if the command line gives one.
+    #[arg(skip)]
+    pub(crate) name: Option<String>,
 }
 
 /// The sources of the stack's name.

@@ -6,6 +6,7 @@
 
 pub(crate) mod hold_notice;
 pub(crate) mod local;
+pub(crate) mod project;
 mod remote;
 mod slow_notice;
 pub(crate) mod ssh;
@@ -51,6 +52,9 @@ use tower::{BoxError, Service};
 pub(crate) const SOCKET: &str = "/run/shoal/shoal.sock";
 pub(crate) const DEV_SOCKET: &str = "/run/shoal-dev/shoal.sock";
 
+/// The default state directory of `dev up`.
+pub(crate) const DEV_STATE_DIR: &str = "/var/lib/shoal-dev";
+
 /// The address of a daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Host {
@@ -87,7 +91,7 @@ pub(crate) struct HostArgs {
     /// Context to use (see `shoal context ls`) [env: SHOAL_CONTEXT]
     #[arg(long, value_name = "NAME", add = names(Names::Contexts))]
     pub(crate) context: Option<String>,
-    /// Target of the project in the current folder, or a context; may also follow the command
+    /// Target of the project in the current folder, a context, or local; may also follow the command
     #[arg(long, value_name = "TARGET", conflicts_with_all = ["host", "context"])]
     pub(crate) to: Option<String>,
     /// Path to the cluster's root CA certificate, for tcp://
@@ -112,7 +116,7 @@ impl HostArgs {
         if let Some(host) = self.selected_host() {
             return parse_host(&host, files);
         }
-        if let Some(name) = self.selected_context() {
+        if let Some(name) = self.selected_context().filter(|name| !project::is_local(name)) {
             let context = NamedContext::read(&name)?;
             files.ca = files.ca.or(context.ca);
             files.cert = files.cert.or(context.cert);

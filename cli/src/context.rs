@@ -74,6 +74,10 @@ impl std::fmt::Display for Pem {
 }
 
 impl Context {
+    pub(crate) fn exists(name: &str) -> bool {
+        context_path(name).is_ok_and(|path| path.exists())
+    }
+
     /// Reads the named context and makes its paths absolute.
     pub(crate) fn read(name: &str) -> Result<Self> {
         let dir = contexts_dir();

@@ -16,6 +16,16 @@ pub(crate) const NOT_RUN: u8 = 125;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Exit(pub(crate) u8);
 
+impl Exit {
+    /// Turns a container's exit code into the command's result.
+    pub(crate) fn check(code: i32) -> anyhow::Result<()> {
+        match code {
+            0 => Ok(()),
+            code => Err(Self(u8::try_from(code).unwrap_or(u8::MAX)).into()),
+        }
+    }
+}
+
 impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "exit code {}", self.0)

@@ -27,7 +27,7 @@ pub(crate) use log_flags::LogFlags;
 pub(crate) use mounts::parse_volume;
 pub(crate) use names::{random_container_name, random_service_name};
 pub(crate) use networks::describe_networks;
-pub(crate) use ports::format_ports;
+pub(crate) use ports::{Ports, format_ports, parse_ports};
 pub(crate) use routed_updates::{default_update, set_default_update};
 pub(crate) use task_flags::{CommandLine, HealthFlags, TaskFlags, parse_command_line};
 pub(crate) use unmatched::unmatched;

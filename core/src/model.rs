@@ -21,6 +21,7 @@ pub mod data;
 pub mod devices;
 mod floating;
 pub mod id;
+pub mod kept_files;
 pub mod key;
 pub mod meta;
 mod mirror;
@@ -111,10 +112,10 @@ pub use route::{
 pub use route_options::{ANY_HOST, PathMatch, RouteOptions, RoutingOptions};
 pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox};
 pub use service::{
-    Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,
-    PublishedPort, REMOVE_AT_END, RUN_OF, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey,
-    Service, ServiceSpec, StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
-    VolumeNode,
+    Dependency, FINISHES, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec,
+    Protocol, PublishedPort, REMOVE_AT_END, RUN_OF, Removal, RestartCondition, RestartPolicy, Revision,
+    RevisionKey, STOPPED_REPLICAS, Service, ServiceSpec, StartCondition, TaskSpec, UpdateConfig, UpdateOrder,
+    UpdateState, UpdateStatus, VolumeNode,
 };
 pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,

@@ -20,6 +20,7 @@ pub(crate) mod endpoint;
 mod floating;
 mod hook;
 mod implicit;
+mod lifecycle;
 pub mod limits;
 mod manager;
 mod mirror;
@@ -70,12 +71,14 @@ pub use cluster_backup::{BackupReport, on_hold};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use floating::AddressChange;
 pub use hook::HookRun;
+pub use lifecycle::ServiceChange;
 pub use mirror::{MirrorChange, MirrorSync};
 pub use pause::UpdateTarget;
 pub use response::{Response, StackAction, StackChange, StackNetworkChange, StackSettingChange};
 pub use routing::RoutingChange;
 use service::ServiceUpdate;
 pub use service_run::{RunOptions, RunSource};
+pub use stack::DeployOptions;
 use transaction::Transaction;
 pub use trust::{MAX_APPROVED_IMAGES, TrustChange};
 pub use user::UserChange;
@@ -128,6 +131,11 @@ pub enum Request {
         /// Pairs of service reference and replica count.
         scales: Vec<(String, u32)>,
     },
+    /// Stops, starts or restarts services in one transaction.
+    ChangeServices {
+        references: Vec<String>,
+        change: ServiceChange,
+    },
     /// Creates a standalone container, and starts it unless the spec's replica count is 0.
     CreateContainer {
         spec: ServiceSpec,
@@ -144,6 +152,11 @@ pub enum Request {
         spec: StackSpec,
         /// Removes the stack's services that are not in the spec.
         prune: bool,
+    },
+    /// A `DeployStack` with further options.
+    DeployProject {
+        spec: StackSpec,
+        options: DeployOptions,
     },
     /// Deploys an earlier revision again.
     RollbackStack {
@@ -341,6 +354,7 @@ impl Request {
             Self::ChangeContainer { change, .. } => {
                 matches!(change, ContainerChange::Stop(_) | ContainerChange::Remove { .. })
             }
+            Self::ChangeServices { change, .. } => matches!(change, ServiceChange::Stop(_)),
             Self::ScaleServices { scales } => scales.iter().all(|(_, replicas)| *replicas == 0),
             Self::AsNode { request, .. } | Self::AsUser { request, .. } => request.frees_space(),
             _ => false,
@@ -363,6 +377,7 @@ pub fn plan(
     let mut response = write(&mut tx, request)?;
     volume_owners::record(&mut tx)?;
     automation::wake_for_sidecars(&mut tx);
+    lifecycle::unmark_scaled(&mut tx);
     ended_backups::record(&mut tx);
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();
@@ -431,7 +446,9 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
             reference,
             change,
         } => container::change(tx, (of, reference), change),
-        Request::DeployStack { spec, prune } => stack::deploy(tx, spec, *prune),
+        Request::DeployStack { spec, prune } => stack::deploy(tx, spec, &DeployOptions::pruning(*prune)),
+        Request::DeployProject { spec, options } => stack::deploy(tx, spec, options),
+        Request::ChangeServices { references, change } => lifecycle::change(tx, references, change),
         Request::RollbackStack { reference, to, prune } => stack::roll_back(tx, reference, *to, *prune),
         Request::RemoveStack { reference } => stack::remove(tx, reference),
         Request::CreateNetwork { spec } => network::create(tx, spec),

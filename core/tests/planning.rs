@@ -29,6 +29,9 @@ mod identity;
 #[path = "planning/large.rs"]
 mod large;
 #[cfg(test)]
+#[path = "planning/lifecycle.rs"]
+mod lifecycle;
+#[cfg(test)]
 #[path = "planning/mirrors.rs"]
 mod mirrors;
 #[cfg(test)]

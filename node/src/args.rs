@@ -131,7 +131,7 @@ pub struct NodeArgs {
     )]
     pub cdi_spec_dirs: Vec<PathBuf>,
 
-    /// Host port that containers may reach through host-gateway; may be repeated [default: none]
+    /// Host port that containers may reach through host-gateway, or all; may be repeated [default: none]
     #[arg(
         long = "open-host-port",
         env = "SHOAL_OPEN_HOST_PORTS",

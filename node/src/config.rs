@@ -443,6 +443,9 @@ fn image_limits(args: ImageArgs, file: &SettingsFile) -> Result<ImageLimits, Con
 
 /// Parses `8080`, `8080/tcp` or `53/udp`.
 fn parse_host_port(text: &str) -> Result<(Protocol, u16), ConfigError> {
+    if text == "all" {
+        return Ok(shoal_overlay_net::desired::ALL_HOST_PORTS);
+    }
     let (port, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = match protocol {
         "tcp" => Some(Protocol::Tcp),
@@ -451,7 +454,7 @@ fn parse_host_port(text: &str) -> Result<(Protocol, u16), ConfigError> {
     };
     let port = port.parse().ok().filter(|port| *port != 0);
     protocol.zip(port).ok_or_else(|| {
-        let expected = "a port from 1 to 65535, optionally followed by /tcp or /udp";
+        let expected = "a port from 1 to 65535, optionally followed by /tcp or /udp, or all";
         invalid_value("open-host-ports", expected, text)
     })
 }

@@ -29,6 +29,9 @@ pub use subinterface::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, Subint
 
 use crate::address::{Addresses, Mac, Prefix};
 
+/// The entry of `open_host_ports` that opens all ports of every protocol.
+pub const ALL_HOST_PORTS: (Protocol, u16) = (Protocol::Tcp, 0);
+
 /// The complete desired state of a node's network: the state sent by the managers, plus the local endpoints.
 #[derive(Debug, Clone, Default)]
 pub struct Desired {

@@ -28,6 +28,7 @@ pub(crate) fn assigned(number: u32) -> AssignedTask {
         attachments: vec![],
         network_container: None,
         own: false,
+        revision: 1,
         data: Default::default(),
         writer_limits: Default::default(),
         depends_on: Default::default(),

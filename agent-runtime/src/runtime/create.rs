@@ -143,10 +143,15 @@ impl Runtime {
                 message: "the contents of its secrets and configs were not provided".to_owned(),
             });
         }
+        let variables = payloads.map(PayloadFiles::variables).transpose();
+        let variables = variables.map_err(io_error(&spec, "setting its variables from secrets"))?;
         let rootfs = self.prepare_rootfs(&spec).await?;
         self.inner.crash_point("shoald.create.2-snapshot-prepared");
         bundle::create_run_dir(directory, &spec)?;
         self.inner.crash_point("shoald.create.3-directory-made");
+        // The stored spec lacks these variables, so that `commit` does not put them into an image.
+        let mut spec = spec;
+        spec.env.extend(variables.into_iter().flatten());
         let spec = Arc::new(spec);
         let rootfs = self.write_bundle(&spec, directory, rootfs).await?;
         self.inner.crash_point("shoald.create.4-bundle-written");

@@ -63,7 +63,9 @@ same_variants!(
     OutOfMemory,
     Unhealthy,
     CheckPassing,
-    CheckFailing
+    CheckFailing,
+    CheckPending,
+    Paused
 );
 
 wire_struct!(Task <=> v1::Task {
@@ -84,6 +86,7 @@ wire_struct!(Task <=> v1::Task {
     wait,
     stop with OmitDefault,
     run,
+    dismissed,
 });
 
 wire_struct!(RestartHistory <=> v1::Restarts {

@@ -5,7 +5,7 @@ use clap::CommandFactory;
 use std::fmt::Write as _;
 
 const GROUPS: [(&str, &str); 6] = [
-    ("Start here", "dev up down cluster status dashboard"),
+    ("Start here", "dev up down compose cluster status dashboard"),
     (
         "Applications",
         "stack service job route secret config volume backup network",

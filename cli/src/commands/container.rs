@@ -58,7 +58,7 @@ pub(crate) struct StartArgs {
     of: ContainerNodeArg,
     /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
-    containers: Vec<String>,
+    pub(super) containers: Vec<String>,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -68,12 +68,26 @@ pub(crate) struct StopArgs {
     signal: Option<String>,
     /// Seconds to wait before killing the container
     #[arg(short, long, value_name = "SECONDS", alias = "timeout")]
-    time: Option<u64>,
+    pub(super) time: Option<u64>,
     #[command(flatten)]
     of: ContainerNodeArg,
     /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
-    containers: Vec<String>,
+    pub(super) containers: Vec<String>,
+}
+
+impl StartArgs {
+    /// Returns whether the command has no flag that only a container can take.
+    pub(super) fn is_plain(&self) -> bool {
+        !self.attach && !self.interactive && self.of.node.is_none()
+    }
+}
+
+impl StopArgs {
+    /// Returns whether the command has no flag that only a container can take.
+    pub(super) fn is_plain(&self) -> bool {
+        self.signal.is_none() && self.of.node.is_none()
+    }
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -82,7 +96,7 @@ pub(crate) struct RenameArgs {
     of: ContainerNodeArg,
     /// Container name or ID
     #[arg(add = names(Names::Containers))]
-    container: String,
+    pub(super) container: String,
     /// New name
     new_name: String,
 }
@@ -99,7 +113,7 @@ pub(crate) struct RmArgs {
     of: ContainerNodeArg,
     /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
-    containers: Vec<String>,
+    pub(super) containers: Vec<String>,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -108,7 +122,7 @@ pub(crate) struct WaitArgs {
     of: ContainerNodeArg,
     /// Container names or IDs
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Containers))]
-    containers: Vec<String>,
+    pub(super) containers: Vec<String>,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -117,7 +131,7 @@ pub(crate) struct PortArgs {
     of: ContainerNodeArg,
     /// Container name or ID
     #[arg(add = names(Names::Containers))]
-    container: String,
+    pub(super) container: String,
     /// Only show the mappings of this container port
     #[arg(value_name = "PORT[/PROTOCOL]")]
     port: Option<String>,

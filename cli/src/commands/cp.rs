@@ -22,10 +22,10 @@ pub(crate) const LONG_ABOUT: &str = "Copy files between a container and the loca
 pub(crate) struct CpArgs {
     /// Preserve file ownership (default: owned by root in a container, by you locally)
     #[arg(short, long)]
-    archive: bool,
+    pub(super) archive: bool,
     /// Follow a symlink at the end of the source path
     #[arg(short = 'L', long)]
-    follow_link: bool,
+    pub(super) follow_link: bool,
     /// Suppress the summary of copied bytes
     #[arg(short, long)]
     quiet: bool,
@@ -37,6 +37,45 @@ pub(crate) struct CpArgs {
     /// CONTAINER:PATH, a local path, or -
     #[arg(value_name = "DESTINATION")]
     destination: String,
+}
+
+impl CpArgs {
+    pub(super) fn new(source: String, destination: String) -> Self {
+        Self {
+            archive: false,
+            follow_link: false,
+            quiet: true,
+            node: NodeArg::default(),
+            source,
+            destination,
+        }
+    }
+
+    /// Returns the container that the source or the destination names.
+    pub(super) fn container(&self) -> Option<String> {
+        [&self.source, &self.destination]
+            .into_iter()
+            .find_map(|text| match parse_location(text) {
+                Location::Container(name, _) => Some(name.to_owned()),
+                Location::Local(_) => None,
+            })
+    }
+
+    pub(super) fn set_container(&mut self, name: &str) {
+        for text in [&mut self.source, &mut self.destination] {
+            if let Location::Container(_, path) = parse_location(text) {
+                *text = format!("{name}:{path}");
+            }
+        }
+    }
+
+    pub(super) fn is_upload(&self) -> bool {
+        matches!(parse_location(&self.source), Location::Local(_))
+    }
+
+    pub(super) fn reads_input(&self) -> bool {
+        self.source == "-"
+    }
 }
 
 /// The source or destination of a copy.

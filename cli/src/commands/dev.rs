@@ -43,7 +43,7 @@ pub(crate) struct DevDirs {
     #[arg(
         long,
         env = "SHOAL_STATE_DIR",
-        default_value = "/var/lib/shoal-dev",
+        default_value = crate::connect::DEV_STATE_DIR,
         value_name = "FOLDER"
     )]
     state_dir: PathBuf,

@@ -23,28 +23,31 @@ use std::collections::HashMap;
 pub(crate) struct ExecArgs {
     /// Run the command in the background and discard its output
     #[arg(short, long, conflicts_with = "interactive")]
-    detach: bool,
+    pub(super) detach: bool,
     /// Attach standard input
     #[arg(short, long)]
-    interactive: bool,
+    pub(super) interactive: bool,
     /// Allocate a pseudo-TTY
     #[arg(short, long)]
-    tty: bool,
+    pub(super) tty: bool,
     /// Set an environment variable; NAME alone takes the value from the local environment
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = crate::spec::parse_pair)]
-    env: Vec<Pair>,
+    pub(super) env: Vec<Pair>,
     /// Username or UID (format: <name|uid>[:<group|gid>])
     #[arg(short, long)]
-    user: Option<String>,
+    pub(super) user: Option<String>,
     /// Working directory inside the container
     #[arg(short, long, value_name = "DIRECTORY")]
-    workdir: Option<String>,
+    pub(super) workdir: Option<String>,
+    /// Give the process all capabilities
+    #[arg(long)]
+    pub(super) privileged: bool,
     /// Task: SERVICE.SLOT, an ID or an ID prefix; a service stands for one of its running tasks
     #[arg(add = names(Names::Tasks))]
     pub(crate) task: String,
     /// Command to run, with its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-    command: Vec<String>,
+    pub(super) command: Vec<String>,
 }
 
 /// Runs a hook's command in a task, and prints its output.
@@ -60,6 +63,7 @@ pub(crate) async fn run_hook(client: &Client, task: &str, hook: &shoal_core::mod
         env: env.collect(),
         user: hook.user.clone(),
         workdir: hook.workdir.clone(),
+        privileged: hook.privileged,
         task: task.to_owned(),
         command: hook.command.clone(),
     };
@@ -95,7 +99,7 @@ pub(crate) async fn run(client: &Client, args: ExecArgs) -> Result<()> {
             size: args.tty.then(session::size),
             detach: args.detach,
             outlives_client: false,
-            privileged: false,
+            privileged: args.privileged,
         }),
     };
     let (sender, outgoing) = session::open(Request::Start(start)).await?;

@@ -19,6 +19,7 @@ pub(super) mod upload;
 use super::{Client, NodeArg};
 use anyhow::Result;
 pub(super) use pull::{pull_image, pull_with_login};
+pub(super) use push::push_image;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ImageArgs {

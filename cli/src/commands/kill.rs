@@ -19,7 +19,7 @@ pub(crate) struct KillArgs {
     node: NodeArg,
     /// Containers or tasks: SERVICE.SLOT, an ID or an ID prefix
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Tasks))]
-    containers: Vec<String>,
+    pub(super) containers: Vec<String>,
 }
 
 pub(crate) async fn run(client: &Client, args: KillArgs) -> Result<()> {

@@ -21,11 +21,11 @@ use std::{collections::BTreeMap, io::Write};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LogsArgs {
-    /// Task ID or ID prefix
+    /// Task ID or ID prefix (default: the services of the project in this folder)
     #[arg(add = names(Names::Tasks))]
-    pub(crate) task: String,
+    pub(crate) task: Option<String>,
     #[command(flatten)]
-    options: LogOptions,
+    pub(super) options: LogOptions,
 }
 
 // The flags shared by `logs` and `service logs`.
@@ -33,7 +33,7 @@ pub(crate) struct LogsArgs {
 pub(crate) struct LogOptions {
     /// Follow log output
     #[arg(short, long)]
-    follow: bool,
+    pub(super) follow: bool,
     /// Number of lines to show from the end of each task's log, or all
     #[arg(short = 'n', long, default_value = "all", value_parser = parse_tail)]
     tail: Tail,
@@ -88,6 +88,9 @@ pub(crate) struct PrefixOptions {
     pub(crate) no_task_ids: bool,
     pub(crate) no_trunc: bool,
     pub(crate) no_resolve: bool,
+    /// If set, the output is Compose's: names such as `web-1` without this many bytes of the stack's prefix, and standard
+    /// error on standard output.
+    pub(crate) compose_stack_bytes: Option<usize>,
 }
 
 pub(crate) async fn run(client: &Client, args: LogsArgs) -> Result<()> {
@@ -95,10 +98,23 @@ pub(crate) async fn run(client: &Client, args: LogsArgs) -> Result<()> {
         raw: true,
         ..PrefixOptions::default()
     };
-    show(client, Of::Task(args.task), &args.options, prefix).await
+    let task = args
+        .task
+        .ok_or_else(|| usage("expected a task, since this folder has no project"))?;
+    show(client, Of::Task(task), &args.options, prefix).await
 }
 
 impl LogOptions {
+    /// Returns the options that follow all lines from this time on.
+    pub(super) fn following(since: WallTime, timestamps: bool) -> Self {
+        Self {
+            follow: true,
+            since: Some(since),
+            timestamps,
+            ..Self::default()
+        }
+    }
+
     fn request(&self, source: Of) -> v1::LogsRequest {
         v1::LogsRequest {
             of: Some(source),
@@ -221,7 +237,7 @@ struct Segment {
 impl Writer {
     fn lines(&mut self, lines: &v1::TaskLines) -> Result<()> {
         for segment in self.segments(lines) {
-            if segment.stdio == v1::Stdio::Stderr {
+            if segment.stdio == v1::Stdio::Stderr && self.prefix.compose_stack_bytes.is_none() {
                 let written = std::io::stderr().write_all(&segment.bytes);
                 written.context("cannot write to standard error")?;
             } else {
@@ -254,7 +270,12 @@ impl Writer {
                 let name = self.name(lines);
                 self.width = self.width.max(name.chars().count());
                 let width = self.width;
-                target.extend(format!("{name:<width$}    | ").as_bytes());
+                let gap = if self.prefix.compose_stack_bytes.is_some() {
+                    "  "
+                } else {
+                    "    "
+                };
+                target.extend(format!("{name:<width$}{gap}| ").as_bytes());
             }
             if !lines.details.is_empty() {
                 // Escape control characters: labels are untrusted text.
@@ -273,6 +294,12 @@ impl Writer {
             Some(Slot::Node(node)) => crate::view::short_id(node, self.prefix.no_trunc),
             None => "?".to_owned(),
         };
+        if let Some(bytes) = self.prefix.compose_stack_bytes {
+            return one_line(&format!(
+                "{}-{slot}",
+                lines.service_name.get(bytes..).unwrap_or_default()
+            ));
+        }
         let task = match self.prefix.no_task_ids {
             true => String::new(),
             false => format!(".{}", crate::view::short_id(&lines.task, self.prefix.no_trunc)),

@@ -20,7 +20,7 @@ pub(crate) struct PauseArgs {
     node: NodeArg,
     /// Containers or tasks: SERVICE.SLOT, an ID or an ID prefix
     #[arg(required = true, value_name = "CONTAINER", add = names(Names::Tasks))]
-    containers: Vec<String>,
+    pub(super) containers: Vec<String>,
 }
 
 pub(crate) async fn pause(client: &Client, args: PauseArgs) -> Result<()> {

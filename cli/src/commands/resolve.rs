@@ -4,7 +4,10 @@
 //! Used by commands that the container's node executes, such as `cp`, `kill` and `top`. They work without a
 //! manager for containers on the connected node.
 
-use super::{Client, NodeArg};
+use super::{
+    Client, NodeArg,
+    service::{get_service, list_tasks},
+};
 use crate::{connect::Connection, failure::hinted, response::rpc_error};
 use anyhow::{Context, Result};
 use shoal_api::{
@@ -53,6 +56,31 @@ impl ContainerResolver {
         &self.connection
     }
 
+    /// Returns the id of the one replica of the service with this name, or `None` if there is no such service.
+    async fn only_task(&self, name: &str) -> Result<Option<String>> {
+        if !get_service(&self.connection, name)
+            .await
+            .is_ok_and(|service| service.spec.name == name)
+        {
+            return Ok(None);
+        }
+        let request = v1::ListTasksRequest {
+            service: name.to_owned(),
+            current_only: true,
+            ..Default::default()
+        };
+        match list_tasks(&self.connection, request).await?.as_slice() {
+            [only] => Ok(Some(only.task.id.to_string())),
+            tasks => Err(hinted(
+                format!(
+                    "service {name} has {} running tasks, and the command needs one",
+                    tasks.len()
+                ),
+                format!("Name one as {name}.1, or use `shoal compose` in its project."),
+            )),
+        }
+    }
+
     pub(crate) async fn resolve(&self, reference: &str) -> Result<ContainerTarget> {
         let default_target = ContainerTarget {
             connection: self.connection.clone(),
@@ -62,10 +90,21 @@ impl ContainerResolver {
         let Some(local_node) = &self.local_node else {
             return Ok(default_target);
         };
-        let request = v1::GetTaskRequest {
-            reference: reference.to_owned(),
+        let get_task = async |reference: String| {
+            self.connection
+                .control()
+                .get_task(v1::GetTaskRequest { reference })
+                .await
         };
-        let response = match self.connection.control().get_task(request).await {
+        let mut result = get_task(reference.to_owned()).await;
+        if result
+            .as_ref()
+            .is_err_and(|status| status.code() == tonic::Code::NotFound)
+            && let Some(task) = self.only_task(reference).await?
+        {
+            result = get_task(task).await;
+        }
+        let response = match result {
             Ok(response) => response.into_inner(),
             // No such task, or no manager is available: the node may still have the container.
             Err(status)

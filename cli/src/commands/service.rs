@@ -23,6 +23,8 @@ pub(crate) use create::tests::parse_spec;
 pub(crate) use ls::{FILTERS, list_services, matches};
 pub(crate) use pause::pause_or_resume;
 pub(crate) use ps::{TaskListArgs, list_tasks};
+pub(crate) use run::follow_run;
+pub(crate) use scale::parse_scale;
 pub(crate) use update::{force_update, get_service};
 pub(crate) use why::explain;
 

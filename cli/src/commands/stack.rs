@@ -1,9 +1,11 @@
-//! `shoal stack …`, and `shoal up` and `down`, which find their stack in the current folder.
+//! `shoal stack …`, and `shoal up`, `down` and `compose`, which find their stack in the current folder.
 
 mod build;
+pub(crate) mod compose;
 mod config;
+mod conventions;
 mod deploy;
-mod destination;
+pub(super) mod destination;
 pub(crate) mod down;
 mod history;
 mod import;

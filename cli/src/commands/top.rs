@@ -29,7 +29,7 @@ pub(crate) struct TopArgs {
     node: NodeArg,
     /// Container or task: SERVICE.SLOT, an ID or an ID prefix (default: a live view of the cluster)
     #[arg(value_name = "CONTAINER", add = names(Names::Tasks))]
-    container: Option<String>,
+    pub(super) container: Option<String>,
     /// Options for ps(1), such as `aux` or `-o pid,comm` [default: -ef]
     #[arg(
         value_name = "PS OPTIONS",

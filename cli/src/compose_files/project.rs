@@ -1,15 +1,20 @@
 //! The project in the current folder: its stack's name, and the files and the context of a target.
 
 use super::{ComposeArgs, ComposeFiles, LIST_SEPARATOR, StackName, read_source};
-use crate::failure::hinted;
+use crate::{connect::project::is_local, failure::hinted};
 use anyhow::{Context, Result, anyhow, bail};
 use shoal_compose::{Loaded, Severity, Target};
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 pub(crate) struct Project {
     pub(crate) stack: String,
     /// The target's context, or `None` without a target.
     pub(crate) context: Option<String>,
+    /// The names of all targets.
+    pub(crate) targets: BTreeSet<String>,
     pub(crate) files: ComposeFiles,
     /// The override file that Compose would read, and that the target leaves out.
     pub(crate) skipped_override: Option<String>,
@@ -17,7 +22,7 @@ pub(crate) struct Project {
 
 impl Project {
     /// Returns the declared volumes as they would be named in another stack.
-    pub(crate) fn volumes_elsewhere(&mut self) -> std::collections::BTreeSet<String> {
+    pub(crate) fn volumes_elsewhere(&mut self) -> BTreeSet<String> {
         let name = Some(if self.stack == "a" { "b" } else { "a" }.to_owned());
         shoal_compose::load(
             &shoal_compose::Options {
@@ -31,7 +36,27 @@ impl Project {
 
     /// Finds the project without interpolating it, since only a target's own variables may be complete.
     pub(crate) fn find(args: &ComposeArgs, target: Option<&str>) -> Result<Self> {
-        let mut files = args.read(StackName::default(), true)?;
+        if let Some(name) = target.filter(|name| is_local(name)) {
+            let plain = Self::read(args, None)?;
+            if !plain.targets.contains(name) {
+                return Ok(plain);
+            }
+        }
+        Self::read(args, target)
+    }
+
+    /// Loads the files without printing their diagnostics. Returns `None` if they have errors.
+    pub(crate) fn peek(&mut self) -> Option<Loaded> {
+        Some(shoal_compose::load(&self.files.options, &mut self.files.files))
+            .filter(|loaded| loaded.stack.is_some())
+    }
+
+    fn read(args: &ComposeArgs, target: Option<&str>) -> Result<Self> {
+        let name = StackName {
+            explicit: args.name.as_deref(),
+            fallback: None,
+        };
+        let mut files = args.read(name, true)?;
         let dir = Path::new(&files.options.project_dir).to_owned();
         files.options.default_name = dir
             .file_name()
@@ -74,31 +99,30 @@ impl Project {
             for file in &target.files {
                 files.options.files.push(read_source(&path(file))?);
             }
-            files.options.name = target.stack;
+            files.options.name = args.name.clone().or(target.stack);
             context = Some(target.context.unwrap_or_else(|| name.to_owned()));
         }
-        let stack = outline(&mut files)?
+        let outlined = outline(&mut files)?;
+        let stack = outlined
             .name
             .context("the folder's name is no name for a stack: add `name` to the compose file")?;
         files.options.skip_interpolation = false;
         files.files.requested.clear();
-        let name = skipped
-            .as_ref()
-            .and_then(|path| Path::new(path).file_name()?.to_str());
-        let is_read = |name: &str| {
-            files
-                .options
-                .files
-                .iter()
-                .any(|file| Path::new(&file.name).ends_with(name))
-        };
         Ok(Self {
-            skipped_override: name.filter(|name| !is_read(name)).map(str::to_owned),
+            skipped_override: skipped.and_then(|path| unread_name(&files, &path)),
+            targets: outlined.targets.into_keys().collect(),
             stack,
             context,
             files,
         })
     }
+}
+
+/// Returns the name of the file at `path`, unless a file of that name is read.
+fn unread_name(files: &ComposeFiles, path: &str) -> Option<String> {
+    let name = Path::new(path).file_name()?.to_str()?;
+    let mut read = files.options.files.iter();
+    (!read.any(|file| Path::new(&file.name).ends_with(name))).then(|| name.to_owned())
 }
 
 /// Replaces the files with those in `COMPOSE_FILE`, if the project's variables have it.

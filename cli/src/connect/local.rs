@@ -1,6 +1,6 @@
 //! Chooses between this machine's installed daemon and that of `dev up`.
 
-use super::{Connection, DEV_SOCKET, Host, SOCKET};
+use super::{Connection, DEV_SOCKET, DEV_STATE_DIR, Host, SOCKET};
 use shoal_api::v1;
 use std::{
     env, fs, io,
@@ -31,4 +31,14 @@ pub(crate) async fn cluster_socket() -> PathBuf {
         Err(_) => fs::File::open(&path).is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied),
     };
     if is_unused { DEV_SOCKET.into() } else { path }
+}
+
+/// Returns whether this machine has a daemon, or the data of a `dev up` that is not running now.
+pub(crate) fn exists() -> bool {
+    let state = env::var_os("SHOAL_STATE_DIR").map_or(DEV_STATE_DIR.into(), PathBuf::from);
+    let has_data = match fs::read_dir(state) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+    };
+    socket().exists() || has_data
 }

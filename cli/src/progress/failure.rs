@@ -9,7 +9,7 @@ use super::{
     task::{describe, is_done, wait_text},
 };
 use shoal_core::{
-    model::{REMOVE_AT_END, Slot, Task, TaskId, TaskState, UpdateState, WaitOwner},
+    model::{DesiredState, REMOVE_AT_END, Slot, Task, TaskId, TaskReason, TaskState, UpdateState, WaitOwner},
     plan::restart,
 };
 use std::{
@@ -210,14 +210,38 @@ impl ServiceProgress {
             .is_some_and(|service| !is_done(task, service));
         let state = task.status.state;
         let has_failed = matches!(state, TaskState::Failed | TaskState::Rejected) && !restart::was_lost(task);
-        has_failed || (state == TaskState::Complete && must_run)
+        !task.dismissed && (has_failed || (state == TaskState::Complete && must_run))
     }
 
     /// Returns a failure that the restart policy does not retry.
     fn final_failure(&self) -> Option<String> {
         let service = self.service.as_ref()?;
+        let is_unhealthy = |task: &Task| {
+            task.revision == service.revision
+                && task.is_wanted()
+                && task.status.reason() == Some(TaskReason::CheckFailing)
+        };
+        if let Some((slot, _)) = self
+            .newest_tasks()
+            .into_iter()
+            .find(|(_, task)| is_unhealthy(task))
+        {
+            return Some(format!(
+                "{} is unhealthy, and keeps running",
+                self.slot_name(slot)
+            ));
+        }
         let (slot, task) = self.newest_tasks().into_iter().find(|(_, task)| {
-            let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+            let failed = match task.status.state {
+                TaskState::Failed | TaskState::Rejected => !task.dismissed,
+                // The cluster has stopped it, for example to drain its node.
+                TaskState::Shutdown => {
+                    !task.dismissed
+                        && task.desired == DesiredState::Shutdown
+                        && matches!(task.slot, Slot::Replica(_))
+                }
+                _ => false,
+            };
             failed && task.revision == service.revision && restart::is_final(&service.spec.task.restart, task)
         })?;
         let name = self.slot_name(slot);

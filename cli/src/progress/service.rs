@@ -200,6 +200,7 @@ impl ServiceProgress {
             !task.status.state.is_terminal() && task.desired > DesiredState::Running && !task.is_abandoned()
         });
         match service.spec.mode {
+            _ if service.is_stopped() => !old_runs,
             Mode::Replicated { replicas } => {
                 let desired = usize::try_from(replicas).unwrap_or(usize::MAX);
                 let alive = newest

@@ -5,11 +5,11 @@ use shoal_core::model::{DesiredState, RestartCondition, Service, Task, TaskState
 /// Returns whether the task runs the current revision, is dormant, or has completed as its restart policy allows. A job's
 /// task must have completed.
 pub(super) fn is_done(task: &Task, service: &Service) -> bool {
-    if task.revision != service.revision {
+    if task.revision != service.revision || task.dismissed {
         return false;
     }
     let may_end = service.spec.task.restart.condition != RestartCondition::Any;
-    let unhealthy = task.wait.is_some();
+    let unhealthy = task.wait.is_some() || !task.is_healthy();
     match task.status.state {
         TaskState::Running => {
             !unhealthy && task.desired == DesiredState::Running && !service.spec.mode.is_job()

@@ -122,6 +122,7 @@ impl World {
             wait: None,
             stop: Default::default(),
             run: 0,
+            dismissed: false,
         }
     }
 

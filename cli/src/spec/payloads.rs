@@ -16,7 +16,7 @@ const DEFAULT_MODE: u32 = 0o444;
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct CreatePayloads {
-    /// Secret to expose to the service: NAME, or source=…,target=…,uid=…,gid=…,mode=…
+    /// Secret to expose to the service: NAME, source=…,target=…,uid=…,gid=…,mode=…, or source=…,env=VARIABLE
     #[arg(long, value_parser = parse_secret, add = names(Names::Payloads(PayloadKind::Secret)))]
     secret: Vec<PayloadUse>,
     /// Config to expose to the service: NAME, or source=…,target=…,uid=…,gid=…,mode=…
@@ -112,6 +112,7 @@ fn parse_payload(kind: PayloadKind, text: &str) -> Result<PayloadUse, String> {
             None if fields.len() == 1 => field.clone_into(&mut used.source),
             Some(("source" | "src", value)) => value.clone_into(&mut used.source),
             Some(("target", value)) => value.clone_into(&mut used.target),
+            Some(("env", value)) => used.target = format!("{}{value}", PayloadUse::VARIABLE_PREFIX),
             Some(("uid", value)) => used.uid = number(value)?,
             Some(("gid", value)) => used.gid = number(value)?,
             Some(("mode", value)) => {
@@ -121,7 +122,7 @@ fn parse_payload(kind: PayloadKind, text: &str) -> Result<PayloadUse, String> {
             }
             _ => {
                 return Err(format!(
-                    "expected source, target, uid, gid or mode and its value, found {field:?}"
+                    "expected source, target, env, uid, gid or mode and its value, found {field:?}"
                 ));
             }
         }
@@ -135,7 +136,7 @@ fn parse_payload(kind: PayloadKind, text: &str) -> Result<PayloadUse, String> {
         &used.target
     };
     used.target = match kind {
-        _ if name.starts_with('/') => name.clone(),
+        _ if name.starts_with('/') || used.variable().is_some() => name.clone(),
         PayloadKind::Secret => format!("{SECRETS_DIR}{name}"),
         PayloadKind::Config => format!("/{name}"),
     };

@@ -11,7 +11,7 @@ mod extension;
 
 pub(crate) use extension::{
     AFFINITY, AUTOSCALE, BACKUP, CANARY, DATA_EXTENSION, EXTENSION, PROBE, RETENTION, ROUTE, SCHEDULE,
-    SERVICE_EXTENSION, TARGET, VOLUME_EXTENSION,
+    SECRET_EXTENSION, SERVICE_EXTENSION, TARGET, VOLUME_EXTENSION,
 };
 
 /// How a known key is handled.
@@ -455,6 +455,7 @@ pub(crate) const SECRET: Keys = &[
     ("labels", Supported),
     ("name", Supported),
     ("template_driver", Supported),
+    (EXTENSION, Supported),
 ];
 
 pub(crate) const CONFIG: Keys = &[

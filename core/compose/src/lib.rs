@@ -40,6 +40,7 @@ pub use payloads::SecretSource;
 pub use report::{Diagnostic, Severity};
 pub use service::{
     Build, BuildContext, BuildSecret,
+    pull_policy::PullPolicy,
     watch::{WatchAction, WatchRule},
 };
 pub use targets::Target;

@@ -131,6 +131,10 @@ pub struct Loaded {
     pub builds: BTreeMap<String, Build>,
     /// Images of services with `pull_policy: never`.
     pub never_pulled: BTreeSet<String>,
+    /// The `pull_policy` of each service that has one.
+    pub pull_policies: BTreeMap<String, crate::PullPolicy>,
+    /// The cluster's names of the secrets that it must generate.
+    pub generated_secrets: BTreeSet<String>,
     /// Absolute sources of the binds that were written as relative paths or built from `PWD`, and of others
     /// that the caller's environment places in the project directory.
     pub project_binds: BTreeSet<String>,
@@ -154,6 +158,8 @@ pub struct Loaded {
     pub diagnostics: Vec<Diagnostic>,
     /// The merged and interpolated files, as YAML.
     pub merged: String,
+    /// The same as JSON.
+    pub merged_json: serde_json::Value,
 }
 
 /// Loads a stack from its Compose files.
@@ -193,6 +199,7 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
             set_name(&mut tree, name, options.name.is_none());
         }
         loaded.merged = render(&tree, !options.skip_interpolation);
+        loaded.merged_json = crate::render::to_json(&tree);
         // Without interpolation, values still contain `${…}`, so no stack can be built from them.
         if !options.skip_interpolation {
             let outputs = (&mut *files, &mut loaded);
@@ -416,7 +423,8 @@ fn read_stack(
     loaded.project_binds = project_binds.take();
     loaded.writable_binds = writable_binds.take();
     classify(&services, &volumes, &stack, loaded);
-    loaded.never_pulled = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
+    loaded.pull_policies = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
+    loaded.never_pulled = service::pull_policy::never_pulled(&loaded.pull_policies, &stack);
     links::add_container_aliases(reader, &services, &mut stack);
     links::resolve(reader, &services, &mut stack);
     service::dependencies::resolve(reader, &services, &mut stack);
@@ -427,7 +435,7 @@ fn read_stack(
         project_dir,
         files,
     };
-    payloads.resolve(reader, &mut stack, sources);
+    loaded.generated_secrets = payloads.resolve(reader, &mut stack, sources);
     check(reader.report, &stack, tree);
     if stack.services.is_empty() && !reader.report.has_errors() {
         let at = tree.at;

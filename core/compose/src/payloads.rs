@@ -23,6 +23,8 @@ enum Source<'a> {
     /// The source is invalid, which has already been reported.
     Invalid,
     External,
+    /// The cluster creates the content once.
+    Generated,
     File(String, Field<'a>),
     Variable(String, Field<'a>),
     Text(String),
@@ -93,17 +95,18 @@ impl<'a> Payloads<'a> {
                 let value = environment.get(variable)?.clone();
                 Some(SecretSource::Value(value.into_bytes().into()))
             }
-            Source::Invalid | Source::External | Source::Text(_) => None,
+            Source::Invalid | Source::External | Source::Generated | Source::Text(_) => None,
         }
     }
 
-    /// Loads the secrets and configs that services use, and adds them to the stack.
+    /// Loads the secrets and configs that services use, and adds them to the stack. Returns the cluster's names of
+    /// the generated secrets, which the stack has as external ones.
     pub(crate) fn resolve(
         self,
         reader: &mut Reader<'_>,
         stack: &mut StackSpec,
         mut sources: ContentSources<'_>,
-    ) {
+    ) -> BTreeSet<String> {
         let containers = stack.services.values().map(|service| &service.task.container);
         let uses = containers.flat_map(|container| &container.payloads);
         let routes = stack
@@ -117,8 +120,10 @@ impl<'a> Payloads<'a> {
             .map(|payload| (payload.kind, payload.source.clone()))
             .chain(of_routes)
             .collect();
-        for (name, declared) in self.secrets {
+        let mut generated = BTreeSet::new();
+        for (name, mut declared) in self.secrets {
             if used.contains(&(PayloadKind::Secret, name.clone())) {
+                generated.extend(declared.take_generated(&stack.name, &name));
                 let payload = declared.load(reader, &name, &mut sources);
                 stack.secrets.insert(name, payload);
             }
@@ -129,6 +134,7 @@ impl<'a> Payloads<'a> {
                 stack.configs.insert(name, payload);
             }
         }
+        generated
     }
 }
 
@@ -173,6 +179,16 @@ fn read<'a>(
             "template_driver" => {
                 spec.template = reader.keyword(&value, &[("golang", true)]).unwrap_or_default();
             }
+            keys::EXTENSION => {
+                for (_, generate) in reader.entries(&value, keys::SECRET_EXTENSION) {
+                    sources.extend(
+                        reader
+                            .boolean(&generate)
+                            .unwrap_or_default()
+                            .then_some(Source::Generated),
+                    );
+                }
+            }
             // Empty content is valid for a config.
             "content" => sources.extend(reader.text(&value).map(Source::Text)),
             _ => {
@@ -198,10 +214,28 @@ fn read<'a>(
             Source::Invalid
         }
     };
+    if matches!(source, Source::Generated) && (spec.template || !spec.labels.is_empty()) {
+        reader.error(
+            &field,
+            "a generated secret cannot have labels or a template_driver",
+        );
+    }
     DeclaredPayload { spec, source, field }
 }
 
 impl DeclaredPayload<'_> {
+    /// Turns a generated secret into an external one, and returns its name in the cluster.
+    fn take_generated(&mut self, stack: &str, name: &str) -> Option<String> {
+        if !matches!(self.source, Source::Generated) {
+            return None;
+        }
+        if self.spec.name.is_empty() {
+            self.spec.name = format!("{stack}_{name}");
+        }
+        self.source = Source::External;
+        Some(self.spec.name.clone())
+    }
+
     fn load(self, reader: &mut Reader<'_>, name: &str, sources: &mut ContentSources<'_>) -> StackPayload {
         if matches!(self.source, Source::External) {
             let stored = if self.spec.name.is_empty() {
@@ -229,7 +263,7 @@ fn load_content(
     sources: &mut ContentSources<'_>,
 ) -> Option<Vec<u8>> {
     match source {
-        Source::Invalid | Source::External => None,
+        Source::Invalid | Source::External | Source::Generated => None,
         Source::Text(text) => Some(text.into_bytes()),
         Source::Variable(variable, field) => {
             let value = sources.environment.get(&variable);

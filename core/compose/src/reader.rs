@@ -114,7 +114,7 @@ impl Reader<'_> {
                     self.report.error(
                         at,
                         &inner.path,
-                        "expected x-shoal only at the top level, in a service or in a volume",
+                        "expected x-shoal only at the top level, in a service, in a volume or in a secret",
                     );
                 }
                 None if entry.key.starts_with("x-") && !field.path.split('.').any(|key| key == EXTENSION) => {

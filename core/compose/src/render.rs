@@ -18,6 +18,26 @@ pub(crate) fn render(root: &Node, interpolated: bool) -> String {
     if interpolated { out.replace('$', "$$") } else { out }
 }
 
+/// Converts the tree to JSON. An unquoted scalar becomes a boolean or a number if that keeps its spelling.
+pub(crate) fn to_json(node: &Node) -> serde_json::Value {
+    match &node.value {
+        Value::Scalar(scalar) if scalar.text.is_empty() => "".into(),
+        Value::Scalar(_) if node.is_null() => serde_json::Value::Null,
+        Value::Scalar(scalar) => {
+            let typed = serde_json::from_str::<serde_json::Value>(&scalar.text).ok();
+            let typed = typed.filter(|value| scalar.plain && (value.is_boolean() || value.is_number()));
+            typed
+                .filter(|value| scalar.text.eq(&value.to_string()))
+                .unwrap_or_else(|| scalar.text.as_str().into())
+        }
+        Value::Sequence(items) => items.iter().map(to_json).collect(),
+        Value::Mapping(entries) => entries
+            .iter()
+            .map(|entry| (entry.key.clone(), to_json(&entry.value)))
+            .collect(),
+    }
+}
+
 fn write_mapping(out: &mut String, node: &Node, indent: usize) {
     let Value::Mapping(entries) = &node.value else {
         return;

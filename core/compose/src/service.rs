@@ -176,6 +176,10 @@ fn finish(
     resolve_image(reader, &mut draft, (name, field), scope);
     let container = &mut draft.container;
     container.env = draft.environment.finish(reader, scope);
+    // A secret replaces the variable's value, which a file for development may have set.
+    for name in container.payloads.iter().filter_map(|used| used.variable()) {
+        container.env.remove(name);
+    }
     container.labels = environment::label_files(reader, draft.label_files.as_ref(), scope);
     container.labels.append(&mut draft.labels);
     let mut network = draft.network.resolve(reader, scope);

@@ -7,7 +7,7 @@ use crate::{
     data::volumes::{self, identity},
     model::{
         Availability, MountSource, Node, NodeId, NodeState, Revision, Role, Service, ServiceId, Slot,
-        TaskSpec, constraint, container_id, is_anonymous_volume_of, templates,
+        TaskSpec, constraint, container_id, is_anonymous_volume_of, kept_files, templates,
     },
     plan::reaper,
     store::StoreView,
@@ -280,6 +280,10 @@ impl NeededSpec<'_> {
                     .filter(|it| is_anonymous_volume_of(&container, it))
                     .cloned(),
             );
+        }
+        if self.origin == Origin::Service && self.task.container.keeps_files() {
+            let is_kept = |volume: &&String| kept_files::service_of_volume(volume).as_ref() == Some(&id);
+            found.extend(present.iter().filter(is_kept).cloned());
         }
         found
     }

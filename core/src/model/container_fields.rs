@@ -9,7 +9,7 @@ use crate::{
         BindRecursive, CdiDevices, ContainerSpec, DnsSpec, IpcMode, Mount, MountSource, Propagation,
         VolumeDriver,
     },
-    store::OLDEST_VERSION,
+    store::{OLDEST_VERSION, format},
 };
 
 /// Returns the Compose keys of the fields that differ. Fields for which the `differences` module has its own
@@ -73,7 +73,7 @@ fn changed(old: &ContainerSpec, new: &ContainerSpec) -> Vec<Field> {
         limits => described(2),
         network => described(2),
         network_service => described(5),
-        payloads => described(4),
+        payloads => described(if new.payloads.iter().any(|used| used.variable().is_some()) { format::PAYLOAD_VARIABLES } else { 4 }),
         mounts => described(new.mounts.iter().map(mount_format).fold(OLDEST_VERSION, u32::max)),
         extra_hosts => keyed("extra_hosts", 2),
         dns => changed_dns(&old.dns, &new.dns),

@@ -30,11 +30,12 @@ pub enum ContainerIdFormat {
     Current,
 }
 
-/// Separates the ids of tasks from those of standalone containers.
+/// Separates the ids of tasks, of standalone containers, and of the volumes that replicas keep.
 #[derive(Clone, Copy)]
 enum Owner {
     Task = 0,
     Service = 1,
+    KeptVolumes = 2,
 }
 
 /// Returns the id of the container of one attempt of a task. All attempts have the same short id.
@@ -69,6 +70,15 @@ pub fn service_of_container(id: &str) -> Option<ServiceId> {
     let current = decode(Owner::Service, id).map(|(service, _)| service);
     let service = current.or_else(|| Some(decode_legacy(id)?.0))?.parse().ok()?;
     (container_id(&service) == id).then_some(service)
+}
+
+/// Returns the id after which one replica's kept volumes are named.
+pub(super) fn kept_volumes_id(service: &ServiceId, replica: u32) -> String {
+    encode(Owner::KeptVolumes, service.as_str(), replica)
+}
+
+pub(super) fn service_of_kept_volumes(id: &str) -> Option<ServiceId> {
+    decode(Owner::KeptVolumes, id)?.0.parse().ok()
 }
 
 /// Returns the short form of a container id.
@@ -139,7 +149,7 @@ fn mask(hash: &[u8], payload: &[u8]) -> Vec<u8> {
     pairs.map(|(byte, key)| byte ^ key).collect()
 }
 
-fn to_hex(bytes: &[u8]) -> String {
+pub(super) fn to_hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte / 16, byte % 16]);
     digits
         .filter_map(|digit| char::from_digit(digit.into(), 16))

@@ -94,9 +94,18 @@ pub struct PayloadUse {
     pub kind: PayloadKind,
     /// The payload's name; in a stack, its name in the compose file.
     pub source: String,
-    /// An absolute path in the container.
+    /// An absolute path in the container, or [`Self::VARIABLE_PREFIX`] and the name of an environment variable.
     pub target: String,
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
+}
+
+impl PayloadUse {
+    pub const VARIABLE_PREFIX: &str = "env:";
+
+    /// Returns the environment variable that gets the content, if no file does.
+    pub fn variable(&self) -> Option<&str> {
+        self.target.strip_prefix(Self::VARIABLE_PREFIX)
+    }
 }

@@ -15,6 +15,12 @@ pub const UNHEALTHY: &str = "unhealthy";
 /// The message of a running standalone container that passes its health check.
 pub const HEALTHY: &str = "healthy";
 
+/// The message of a running task whose health check has no result yet.
+pub const CHECK_PENDING: &str = "health: starting";
+
+/// The message of a paused task.
+pub const PAUSED: &str = "paused";
+
 /// The prefix of the error of a task that was killed for running out of memory.
 pub const OUT_OF_MEMORY: &str = "out of memory";
 
@@ -69,6 +75,8 @@ pub fn task_reason(state: TaskState, message: &str, error: Option<&str>) -> Opti
         _ if has_error(UNHEALTHY) => Some(TaskReason::Unhealthy),
         HEALTHY => Some(TaskReason::CheckPassing),
         UNHEALTHY => Some(TaskReason::CheckFailing),
+        CHECK_PENDING => Some(TaskReason::CheckPending),
+        PAUSED => Some(TaskReason::Paused),
         _ => None,
     }
 }

@@ -23,6 +23,12 @@ pub const REMOVE_AT_END: &str = "shoal.remove-at-end";
 /// Marks the job of a `service run`, and names its service.
 pub const RUN_OF: &str = "shoal.run-of";
 
+/// Marks a service that a user has stopped, with the number of replicas that a start restores. It has none until then.
+pub const STOPPED_REPLICAS: &str = "shoal.stopped-replicas";
+
+/// Marks a service without `restart` that `up` has given the condition `on-failure`, so that every deploy keeps it.
+pub const FINISHES: &str = "shoal.finishes";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub id: ServiceId,
@@ -61,6 +67,11 @@ impl Service {
             service: self.id.clone(),
             number: self.revision,
         }
+    }
+
+    /// Returns whether a user has stopped the service, so that it gets no tasks.
+    pub fn is_stopped(&self) -> bool {
+        self.spec.labels.contains_key(STOPPED_REPLICAS)
     }
 
     /// Returns who began the rollback by which the service has reached its revision, if there was one.

@@ -45,6 +45,10 @@ pub struct Task {
     /// The number of a scheduled job's run, or 0.
     #[serde(default)]
     pub run: u64,
+    /// Set when a user stops or starts the service. The slot then gets another task whatever the restart policy is, and
+    /// neither this task nor an earlier one satisfies a dependency.
+    #[serde(default)]
+    pub dismissed: bool,
 }
 
 impl Task {
@@ -76,6 +80,15 @@ impl Task {
                 .wait
                 .as_ref()
                 .is_some_and(|wait| wait.code == WaitCode::Unhealthy)
+    }
+
+    /// Returns whether the task runs, and has passed its health check if it has one.
+    pub fn is_healthy(&self) -> bool {
+        let is_unproven = matches!(
+            self.status.reason(),
+            Some(TaskReason::CheckPending | TaskReason::CheckFailing)
+        );
+        self.status.state == TaskState::Running && !is_unproven
     }
 
     /// Returns whether the task has lost its slot only because its node went down. The node is not asked to stop such a
@@ -194,10 +207,14 @@ pub enum TaskReason {
     OutOfMemory,
     /// The task is stopping, or has stopped, because it failed its health check.
     Unhealthy,
-    /// A running standalone container passes its health check.
+    /// A container that is not stopped for failing its health check passes it.
     CheckPassing,
-    /// A standalone container fails its health check, and keeps running.
+    /// Such a container fails its health check, and keeps running.
     CheckFailing,
+    /// A container that keeps its files runs, and its health check has no result yet.
+    CheckPending,
+    /// The container's processes are frozen.
+    Paused,
 }
 
 /// How far a task has come; ordered.

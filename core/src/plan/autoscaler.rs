@@ -56,7 +56,7 @@ impl Autoscaler {
         let (mut earlier, mut changes) = (std::mem::take(&mut self.services), Vec::new());
         for service in view
             .autoscaled_services()
-            .filter(|it| it.removal.is_none() && !view.is_on_hold())
+            .filter(|it| it.removal.is_none() && !it.is_stopped() && !view.is_on_hold())
         {
             let spec = service.spec.automation.autoscale.unwrap_or_default();
             let mut history = earlier.remove(&service.id).unwrap_or_default();
@@ -86,7 +86,7 @@ impl Autoscaler {
 /// Returns the change that starts a service for a waiting request, if the service is scaled to zero.
 pub fn wake(service: &Service) -> Option<AutomationChange> {
     let is_asleep = service.spec.automation.autoscale.is_some() && service.spec.mode.replicas() == Some(0);
-    is_asleep.then(|| AutomationChange::Scale {
+    (is_asleep && !service.is_stopped()).then(|| AutomationChange::Scale {
         service: service.id.clone(),
         from: 0,
         to: 1,

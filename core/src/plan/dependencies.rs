@@ -13,7 +13,7 @@ use crate::{
     plan::{
         orchestrator::{
             global,
-            tasks::{is_live, is_stopped},
+            tasks::{is_dismissed, is_live, is_stopped},
         },
         restart,
     },
@@ -140,9 +140,12 @@ pub(crate) fn affects_dependents(old: Option<&Task>, new: Option<&Task>) -> bool
         (_, None) => true,
         (None, Some(new)) => is_past_start(new),
         (Some(old), Some(new)) => {
-            let has_advanced =
-                old.status.state != new.status.state || old.awaits_health() != new.awaits_health();
-            (is_past_start(new) && has_advanced) || is_live(old) != is_live(new)
+            let has_advanced = old.status.state != new.status.state
+                || old.awaits_health() != new.awaits_health()
+                || old.is_healthy() != new.is_healthy();
+            (is_past_start(new) && has_advanced)
+                || is_live(old) != is_live(new)
+                || old.dismissed != new.dismissed
         }
     }
 }
@@ -152,14 +155,13 @@ fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool 
     let is_job = other.spec.mode.is_job();
     match condition {
         // Like Compose, do not wait for a service scaled to zero.
-        _ if other.spec.mode.replicas() == Some(0) => true,
+        _ if other.spec.mode.replicas() == Some(0) || other.is_stopped() => true,
         // A deploy does not run a scheduled job, so a run of any revision counts.
         _ if has_completed_run(other) => true,
         StartCondition::Started => current.any(has_started),
         // A job's task may complete before it is ever reported as running.
         StartCondition::Healthy => current.any(|task| {
-            let state = task.status.state;
-            (state == TaskState::Running && is_live(task)) || (is_job && state == TaskState::Complete)
+            (task.is_healthy() && is_live(task)) || (is_job && task.status.state == TaskState::Complete)
         }),
         StartCondition::Completed => is_complete(view, other),
     }
@@ -230,5 +232,5 @@ fn current_tasks<'a>(view: &'a StoreView, service: &Service) -> impl Iterator<It
     let revision = service.revision;
     view.tasks_of_service(&service.id)
         .map(AsRef::as_ref)
-        .filter(move |task| task.revision == revision)
+        .filter(move |task| task.revision == revision && !is_dismissed(view, task))
 }

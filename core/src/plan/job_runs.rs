@@ -66,7 +66,7 @@ pub(crate) fn reconcile(
         .cron
         .calendar()
         .ok()
-        .filter(|_| !status.suspended && service.removal.is_none());
+        .filter(|_| !status.suspended && !service.is_stopped() && service.removal.is_none());
     let next = calendar.and_then(|calendar| {
         if status.active_run().is_some() && now < reports_due {
             return Some(reports_due);

@@ -36,8 +36,14 @@ pub fn between_revisions(old: &Revision, new: &Revision) -> Vec<String> {
         lines.push(CONTENT.to_owned());
     }
     if lines.is_empty() {
-        let forced = old.task.force_update != new.task.force_update;
-        lines.push(if forced { "forced" } else { OTHER }.to_owned());
+        let line = if old.task.force_update != new.task.force_update {
+            "forced"
+        } else if (&old.task, &old.ports) == (&new.task, &new.ports) {
+            "deployed again"
+        } else {
+            OTHER
+        };
+        lines.push(line.to_owned());
     }
     lines
 }

@@ -96,7 +96,12 @@ fn check_target(view: &StoreView, rights: &UserRights, request: &Request) -> Pla
             source: RunSource::Inactive(file),
             ..
         } => check_stack(rights, &file.name),
-        Request::DeployStack { spec, .. } => check_stack(rights, &spec.name),
+        Request::ChangeServices { references, .. } => {
+            references.iter().try_for_each(|reference| service(reference))
+        }
+        Request::DeployStack { spec, .. } | Request::DeployProject { spec, .. } => {
+            check_stack(rights, &spec.name)
+        }
         Request::RollbackStack { reference, .. }
         | Request::RemoveStack { reference }
         | Request::PauseUpdate {

@@ -66,7 +66,7 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &AutomationChange) -> Pla
         } => {
             if let Some(service) = view
                 .service(service)
-                .filter(|it| it.spec.mode.replicas() == Some(*from))
+                .filter(|it| it.spec.mode.replicas() == Some(*from) && !it.is_stopped())
                 && service
                     .spec
                     .automation

@@ -103,7 +103,9 @@ pub(super) fn check_hold(view: &StoreView, request: &Request) -> PlanResult<()> 
         | Request::ScaleServices { .. }
         | Request::CreateContainer { .. }
         | Request::ChangeContainer { .. }
+        | Request::ChangeServices { .. }
         | Request::DeployStack { .. }
+        | Request::DeployProject { .. }
         | Request::RollbackStack { .. }
         | Request::ChangeRouting(RoutingChange::Promote { .. })
         | Request::ChangeAutomation(

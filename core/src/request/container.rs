@@ -230,7 +230,7 @@ fn stop(tx: &mut Transaction<'_>, service: &Service, options: &StopOptions) -> P
     Ok(true)
 }
 
-fn check_stop(options: &StopOptions) -> PlanResult<()> {
+pub(super) fn check_stop(options: &StopOptions) -> PlanResult<()> {
     let signal = options.signal.as_deref();
     Rejection::from_field_errors(signal.map_or_else(Vec::new, validate::signal)).map_or(Ok(()), Err)
 }

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     model::{
-        AWAITS_CLIENT, Addresses, HealthCheck, HealthTest, Mode, MountSource, RUN_OF, RestartCondition,
-        Service, ServiceSpec, Slot, StackSpec, templates,
+        AWAITS_CLIENT, Addresses, HealthCheck, HealthTest, Labels, Mode, MountSource, RUN_OF,
+        RestartCondition, Service, ServiceSpec, Slot, StackSpec, templates,
     },
     request::rejection::{Rejection, RejectionCode},
     store::{StoreView, resolve},
@@ -25,7 +25,7 @@ const MAX_STEM: usize = 56;
 pub enum RunSource {
     /// A reference to a service.
     Deployed(String),
-    /// A deployed stack's file, reduced to one service of an inactive profile.
+    /// A deployed stack's file, reduced to one service. That service need not be deployed.
     Inactive(Box<StackSpec>),
 }
 
@@ -41,6 +41,11 @@ pub struct RunOptions {
     pub awaits_client: bool,
     /// The replica whose data the run gets: a number or, for a global service, a node.
     pub replica: Option<String>,
+    /// Whether the run gets the service's published ports.
+    pub publishes_ports: bool,
+    /// Whether the run gets the service's network aliases.
+    pub uses_aliases: bool,
+    pub labels: Labels,
 }
 
 pub(super) fn start(
@@ -151,7 +156,7 @@ fn use_data_of(view: &StoreView, spec: &mut ServiceSpec, origin: &Service, slot:
     }
 }
 
-/// Leaves out everything through which the run could receive the service's traffic.
+/// Leaves out everything through which the run could receive the service's traffic, unless the options ask for it.
 fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> PlanResult<ServiceSpec> {
     let stem: String = origin.name.chars().take(MAX_STEM).collect();
     let name = (1..=MAX_RUNS)
@@ -164,7 +169,8 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
     let mut task = origin.task.clone();
     (task.restart.condition, task.reservations) = (RestartCondition::None, Default::default());
     for network in &mut task.networks {
-        (network.aliases, network.addresses) = (Vec::new(), Addresses::default());
+        network.addresses = Addresses::default();
+        network.aliases.retain(|_| options.uses_aliases);
     }
     let (container, options) = (&mut task.container, options.clone());
     (
@@ -179,11 +185,15 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
         ..HealthCheck::default()
     });
     // Proxies find their backends by labels.
-    container.labels = options
-        .awaits_client
-        .then(|| (AWAITS_CLIENT.to_owned(), String::new()))
-        .into_iter()
-        .collect();
+    container.labels = options.labels;
+    container.labels.extend(
+        options
+            .awaits_client
+            .then(|| (AWAITS_CLIENT.to_owned(), String::new())),
+    );
+    container
+        .payloads
+        .retain(|used| used.variable().is_none_or(|name| !options.env.contains_key(name)));
     if let Some(program) = options.entrypoint {
         (container.command, container.args) = (
             Some(Vec::from_iter(Some(program).filter(|it| !it.is_empty()))),
@@ -205,6 +215,12 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
             concurrent: 1,
         },
         task,
+        ports: origin
+            .ports
+            .iter()
+            .copied()
+            .filter(|_| options.publishes_ports)
+            .collect(),
         ..ServiceSpec::default()
     })
 }

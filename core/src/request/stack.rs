@@ -5,23 +5,26 @@
 
 mod inactive;
 mod names;
+mod networks;
 mod one_offs;
+mod options;
 mod payloads;
 mod report;
 
 pub(super) use inactive::add_missing_objects;
+pub use options::DeployOptions;
 pub(super) use report::complete_report;
 
 use super::{
-    Response, StackAction, StackChange, StackNetworkChange, endpoint, network, payload, service,
+    Response, StackAction, StackChange, StackNetworkChange, endpoint, lifecycle, network, payload, service,
     transaction::{PlanResult, Transaction},
     volumes,
 };
 use crate::{
     data::volumes::policy,
     model::{
-        Labels, Meta, Network, NetworkSpec, Payload, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack,
-        StackId, StackNetwork, StackPayload, StackSpec, TaskSpec,
+        Labels, Meta, Network, Payload, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack, StackId,
+        StackNetwork, StackPayload, StackSpec, StopOptions, TaskSpec,
     },
     plan::{
         dependencies::{self, completion},
@@ -32,7 +35,7 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    review::specs,
+    review::{Finding, specs},
     store::{ObjectKey, StoreView, format, resolve, stack_history},
 };
 use one_offs::Skip;
@@ -41,14 +44,20 @@ use std::{
     sync::Arc,
 };
 
-pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) -> PlanResult<Response> {
+pub(super) fn deploy(
+    tx: &mut Transaction<'_>,
+    spec: &StackSpec,
+    options: &DeployOptions,
+) -> PlanResult<Response> {
     if let Some(rejection) = Rejection::from_field_errors(validate::stack(spec)) {
         return Err(rejection);
     }
     let mut stored = spec.clone();
     names::qualify(&mut stored);
     policy::keep_default(tx.base(), &mut stored);
-    apply(tx, stored, prune, &BTreeMap::new())
+    let old = tx.base().stack_by_name(&stored.name);
+    let skipped = options.keep_skipped(&mut stored, old.map(|stack| &stack.spec));
+    apply(tx, stored, options, &skipped)
 }
 
 pub(super) fn roll_back(
@@ -64,14 +73,14 @@ pub(super) fn roll_back(
     let has_run = !stack_history::find(stack, to)?.failed;
     let skipped = one_offs::skip_in_rollback(tx.base(), &mut spec, has_run);
     tx.skips_canaries = true;
-    apply(tx, spec, prune, &skipped)
+    apply(tx, spec, &DeployOptions::pruning(prune), &skipped)
 }
 
 /// Deploys a valid spec whose object names already have the stack's prefix.
 fn apply(
     tx: &mut Transaction<'_>,
     mut stored: StackSpec,
-    prune: bool,
+    options: &DeployOptions,
     skipped: &BTreeMap<String, Skip>,
 ) -> PlanResult<Response> {
     volumes::check_backup_stores(tx.base(), &stored)?;
@@ -83,6 +92,7 @@ fn apply(
         old: old.as_ref().map(|stack| &stack.spec),
         id: &id,
         spec: &stored,
+        options,
         skipped,
         networks: Vec::new(),
         changes: Vec::new(),
@@ -92,34 +102,17 @@ fn apply(
     service::delete_pending_removals(tx, &prefix, |name| name.starts_with(&prefix));
     reserve(tx, &stored);
     deploy.networks(tx)?;
+    deploy.generate_secrets(tx)?;
     deploy.payloads(tx)?;
-    let desired: BTreeSet<&String> = stored.services.values().map(|service| &service.name).collect();
-    let (kept, undeclared): (Vec<_>, Vec<_>) = stack_services(tx.base(), &id)
-        .into_iter()
-        .filter(|service| !super::service_run::is_active(tx.base(), service))
-        .partition(|service| desired.contains(&service.spec.name));
-    // Prune first, which frees ports and addresses for the other services.
-    for service in undeclared.iter().filter(|_| prune) {
-        service::delete(tx, service);
-    }
-    tx.pending = kept.into_iter().map(|service| service.id.clone()).collect();
-    tx.stack = tx.pending.clone();
-    endpoint::reserve_static_addresses(tx, &stored);
-    let mut findings = Vec::new();
-    for (name, service) in &stored.services {
-        findings.extend(specs::findings(service));
-        deploy.service(tx, name, service)?;
-    }
-    deploy.repeat_migrations(tx)?;
-    deploy.restart_dependents(tx)?;
-    for service in undeclared {
-        deploy.report_undeclared(&service, prune);
-    }
-    deploy.prune_networks(tx, prune);
-    deploy.prune_payloads(tx, prune);
+    let findings = deploy.services(tx)?;
+    deploy.prune_networks(tx, options.prune);
+    deploy.prune_payloads(tx, options.prune);
     let Deploy {
         networks, changes, ..
     } = deploy;
+    if let Some(old) = &old {
+        options.keep_skipped_objects(&mut stored, &old.spec);
+    }
     clear_contents(&mut stored);
     // A forced update is an event. Storing it would make the next deploy of the same file look like a change.
     let services = stored.services.values_mut();
@@ -301,104 +294,59 @@ struct Deploy<'a> {
     id: &'a StackId,
     /// The new spec, with the stack's prefix added to its names.
     spec: &'a StackSpec,
-    /// The services that a rollback does not run, by their full names.
+    options: &'a DeployOptions,
+    /// The services that are not selected, or that a rollback does not run, by their full names.
     skipped: &'a BTreeMap<String, Skip>,
     networks: Vec<StackNetworkChange>,
     changes: Vec<StackChange>,
 }
 
 impl Deploy<'_> {
-    fn networks(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
-        for (name, network) in &self.spec.networks {
-            let at = |rejection: Rejection| prefix_field(&format!("networks.{name}"), rejection);
-            match network {
-                StackNetwork::Own(spec) => self.own_network(tx, spec).map_err(at)?,
-                StackNetwork::External(stored) if tx.view.network_by_name(stored).is_none() => {
-                    let message = format!("there is no network {stored:?}");
-                    let rejection = Rejection::new(RejectionCode::NotFound, message);
-                    return Err(at(
-                        rejection.with_hint("it is external to the stack: create it first")
-                    ));
-                }
-                StackNetwork::External(_) => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn own_network(&mut self, tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<()> {
-        let Some(current) = tx.base().network_by_name(&spec.name) else {
-            let network_id = network::insert(tx, spec.clone(), Some(self.id))?;
-            self.networks.push(StackNetworkChange {
-                network: spec.name.clone(),
-                network_id,
-                action: StackAction::Create,
-                details: network::warnings(spec),
-            });
-            return Ok(());
-        };
-        if current.stack.as_ref() != Some(self.id) {
-            let message = format!(
-                "there is already a network {:?}, which does not belong to this stack",
-                spec.name
-            );
-            return Err(Rejection::new(RejectionCode::Conflict, message)
-                .with_hint("rename it, declare it external, or remove that network"));
-        }
-        let spec = network::redeployed(&current.spec, spec);
-        if network::immutable_part(&current.spec) != network::immutable_part(&spec) {
-            let message = format!(
-                "network {:?} exists with other subnets, driver or options; they cannot be changed \
-                 after it is created",
-                spec.name
-            );
-            return Err(Rejection::new(RejectionCode::InUse, message)
-                .with_hint("remove the stack first, or give the network another name"));
-        }
-        let mut action = StackAction::Keep;
-        let mut details = Vec::new();
-        if current.spec != spec {
-            details = differences::settings::between_networks(&current.spec, &spec);
-            let mut next = Network::clone(current);
-            next.spec = spec;
-            network::check_has_addresses(&next)?;
-            tx.put(next);
-            action = StackAction::Update;
-        }
-        self.networks.push(network_change(current, action, details));
-        Ok(())
-    }
-
-    /// Reports the stack's networks that are not in the spec. With `prune`, removes the unused ones.
-    fn prune_networks(&mut self, tx: &mut Transaction<'_>, prune: bool) {
-        let named: BTreeSet<_> = (self.spec.networks.values())
-            .filter_map(|declared| match declared {
-                StackNetwork::Own(spec) => Some(&spec.name),
-                StackNetwork::External(_) => None,
-            })
-            .collect();
-        let undeclared: Vec<_> = own_networks(tx.base(), self.id)
+    /// Creates, updates, starts and prunes the services.
+    fn services(&mut self, tx: &mut Transaction<'_>) -> PlanResult<Vec<Finding>> {
+        let (stored, prune) = (self.spec, self.options.prune);
+        let desired = stored.services.values().map(|service| &service.name);
+        let desired: BTreeSet<&String> = desired.chain(self.skipped.keys()).collect();
+        let (kept, undeclared): (Vec<_>, Vec<_>) = stack_services(tx.base(), self.id)
             .into_iter()
-            .filter(|network| !named.contains(&network.spec.name))
-            .collect();
-        for network in undeclared {
-            let users = network::users(&tx.view, &network);
-            let detail = if !prune {
-                "no longer in the file; --prune removes it".to_owned()
-            } else if users.is_empty() {
-                network::delete(tx, &network);
-                self.networks
-                    .push(network_change(&network, StackAction::Remove, Vec::new()));
-                continue;
-            } else {
-                format!(
-                    "no longer in the file; still used by {}",
-                    network::format_users(&users)
-                )
-            };
-            self.networks
-                .push(network_change(&network, StackAction::Keep, vec![detail]));
+            .filter(|service| !super::service_run::is_active(tx.base(), service))
+            .partition(|service| desired.contains(&service.spec.name));
+        // Prune first, which frees ports and addresses for the other services.
+        for service in undeclared.iter().filter(|_| prune) {
+            service::delete(tx, service);
         }
+        let skipped = self.skipped;
+        let is_selected = |name: &String| skipped.get(name) != Some(&Skip::Unselected);
+        let (selected, unselected): (Vec<_>, Vec<_>) = kept
+            .into_iter()
+            .partition(|service| is_selected(&service.spec.name));
+        tx.pending = selected.into_iter().map(|service| service.id.clone()).collect();
+        tx.stack = tx.pending.clone();
+        endpoint::reserve_static_addresses(tx, stored);
+        let mut findings = Vec::new();
+        for (name, service) in stored
+            .services
+            .iter()
+            .filter(|(_, service)| is_selected(&service.name))
+        {
+            findings.extend(specs::findings(service));
+            self.service(tx, name, service)?;
+        }
+        self.repeat_migrations(tx)?;
+        self.restart_dependents(tx)?;
+        self.start_services(tx);
+        for service in unselected.iter().filter(|service| service.removal.is_none()) {
+            self.changes.push(change(
+                service,
+                StackAction::Keep,
+                vec![Skip::Unselected.detail().to_owned()],
+            ));
+        }
+        for service in undeclared {
+            self.report_undeclared(&service, prune);
+        }
+        self.limit_stops(tx);
+        Ok(findings)
     }
 
     fn service(&mut self, tx: &mut Transaction<'_>, name: &str, spec: &ServiceSpec) -> PlanResult<()> {
@@ -436,11 +384,20 @@ impl Deploy<'_> {
             force_update: current.spec.task.force_update,
             ..spec.task.clone()
         } == current.spec.task;
-        let force = unchanged && skip.is_none() && one_offs::has_failed(tx.base(), current);
-        details.extend(force.then(|| one_offs::RETRIED.to_owned()));
+        // Without a way to start a replica again, only a new revision can run it.
+        let has_failed = one_offs::has_failed(tx.base(), current);
+        let has_ended =
+            has_failed || (self.options.starts_ended && completion::has_completed(tx.base(), current));
+        let force = unchanged && skip.is_none() && has_ended && !self.starts_ended(tx);
+        let reason = if has_failed {
+            one_offs::RETRIED
+        } else {
+            "runs again"
+        };
+        details.extend(force.then(|| reason.to_owned()));
         let update = service::ServiceUpdate { spec, force };
         let action = if service::apply_update(tx, current, &update, Some(self.spec)).map_err(at)? {
-            let found = differences::between_specs(&current.spec, spec);
+            let found = differences::between_specs(&lifecycle::spec_when_started(current), spec);
             let same_uses = current.spec.task.container.payloads == spec.task.container.payloads;
             if same_uses
                 && tx
@@ -449,7 +406,9 @@ impl Deploy<'_> {
                     .is_some_and(|now| now.payloads != current.payloads)
             {
                 details.push(differences::CONTENT.to_owned());
-            } else if found.is_empty() && !force {
+            } else if spec.task.force_update > current.spec.task.force_update {
+                details.push("its tasks are replaced on request".to_owned());
+            } else if found.is_empty() && !force && !current.is_stopped() {
                 details.push(differences::OTHER.to_owned());
             }
             details.extend(found);
@@ -481,9 +440,19 @@ impl Deploy<'_> {
         while let Some(cause) = replaced.pop_front() {
             for name in dependents.get(cause).into_iter().flatten() {
                 let unchanged = tx.view.service_by_name(name).filter(|_| !is_replaced(tx, name));
-                let Some(service) = unchanged.cloned() else {
+                let Some(service) = unchanged.filter(|_| !causes.contains_key(name)).cloned() else {
                     continue;
                 };
+                causes.insert(*name, cause);
+                if self.starts_ended(tx) {
+                    let awaiting = Service {
+                        awaits_dependencies: true,
+                        ..Service::clone(&service)
+                    };
+                    tx.put(awaiting.clone());
+                    lifecycle::restart(tx, &awaiting, &StopOptions::default())?;
+                    continue;
+                }
                 let update = service::ServiceUpdate {
                     spec: &service.spec,
                     force: true,
@@ -493,13 +462,14 @@ impl Deploy<'_> {
                 tx.skips_canaries |= rollback::last_good(tx.base(), &service) == service.revision;
                 service::apply_update(tx, &service, &update, Some(self.spec))?;
                 tx.skips_canaries = skipped;
-                causes.insert(*name, cause);
                 replaced.push_back(name);
             }
         }
         for change in &mut self.changes {
             if let Some(cause) = causes.get(change.service.as_str()) {
-                change.action = StackAction::Update;
+                if is_replaced(tx, &change.service) {
+                    change.action = StackAction::Update;
+                }
                 change.details.push(format!("restarted with {cause}"));
             }
         }
@@ -512,6 +482,7 @@ impl Deploy<'_> {
             return Vec::new();
         };
         match (deployed.mode.replicas(), current.spec.mode.replicas()) {
+            _ if current.is_stopped() => vec!["starts again, after it was stopped".to_owned()],
             // A rollback leaves a completed service as it is.
             _ if completion::has_completed(view, current) => Vec::new(),
             (Some(was), Some(is)) if was != is && current.spec.automation.autoscale.is_none() => {

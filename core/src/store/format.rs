@@ -66,3 +66,7 @@ pub(crate) const HEALTH: u32 = 18;
 pub const OUTCOMES: u32 = 19;
 /// The reasons of task statuses, waits and node problems. `model::reason_texts` finds them in an older format.
 pub(crate) const TYPED_REASONS: u32 = 19;
+/// Services that a user has stopped, and the tasks that a stop or a start has dismissed.
+pub(crate) const STOPPED_SERVICES: u32 = 19;
+/// Secrets and configs in environment variables.
+pub(crate) const PAYLOAD_VARIABLES: u32 = 19;

@@ -215,14 +215,17 @@ pub fn task<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Task>, R
     if let Some(found) = task_by_name(view, reference) {
         return Ok(found);
     }
+    // The name of a service is never the prefix of an id.
+    let is_service = view.service_by_name(reference).is_some();
     let container = container(view, &ContainerScope::Cluster, reference).ok();
+    let container = container.filter(|container| !is_service || container.spec.name == reference);
     if let Some(found) = container.and_then(|container| last_task(view, container)) {
         return Ok(found);
     }
     unique_match(
         "task",
         reference,
-        view.tasks().filter(|t| {
+        view.tasks().filter(|_| !is_service).filter(|t| {
             let container = t.status.container.as_deref();
             t.id.as_str().starts_with(reference) || container.is_some_and(|id| id.starts_with(reference))
         }),
@@ -353,6 +356,7 @@ mod tests {
             wait: None,
             stop: Default::default(),
             run: 0,
+            dismissed: false,
         }
     }
 

@@ -137,6 +137,7 @@ fn task(n: usize, flavour: usize) -> Task {
         wait: None,
         stop: Default::default(),
         run: 0,
+        dismissed: false,
     }
 }
 

@@ -9,7 +9,7 @@ use shoal_core::{
 };
 use std::time::Duration;
 
-const ONE: Mode = Mode::Replicated { replicas: 1 };
+pub(super) const ONE: Mode = Mode::Replicated { replicas: 1 };
 const JOB: Mode = Mode::ReplicatedJob {
     completions: 1,
     concurrent: 1,
@@ -52,6 +52,21 @@ fn next_deploy_retries_only_a_failed_migration() {
         assert_eq!(deploy(&mut world, 1, mode), [""; 0]);
         assert_eq!(running(&world, "migrate"), None);
     }
+}
+
+#[test]
+fn a_task_that_waited_on_a_lost_node_is_replaced_without_a_restart_policy() {
+    let mut world = cluster();
+    let mut spec = shop(1, ONE, StartCondition::Completed);
+    spec.services.get_mut("web").unwrap().task.restart.condition = RestartCondition::None;
+    apply(&mut world, &Request::DeployStack { spec, prune: true });
+    let held = newest(&world, "web");
+    assert_eq!(held.desired, DesiredState::Ready);
+    let node = held.node.unwrap();
+    world.workers.get_mut(&node).unwrap().silent = true;
+    world.pass(Duration::from_secs(60));
+    let next = newest(&world, "web");
+    assert_eq!((next.id == held.id, next.desired), (false, DesiredState::Ready));
 }
 
 #[test]
@@ -166,14 +181,14 @@ fn why_names_a_node_that_cannot_bind_an_ingress_port() {
     );
 }
 
-fn cluster() -> World {
+pub(super) fn cluster() -> World {
     let mut world = World::new(1);
     add_node(&mut world, "n1");
     world
 }
 
 /// Returns a stack whose services `migrate` and `web` run release `version`.
-fn shop(version: u32, mode: Mode, condition: StartCondition) -> StackSpec {
+pub(super) fn shop(version: u32, mode: Mode, condition: StartCondition) -> StackSpec {
     let (mut migrate, mut web) = (service("migrate", mode), service("web", ONE));
     migrate.task.restart.condition = RestartCondition::None;
     web.depends_on.push(Dependency {
@@ -192,7 +207,7 @@ fn shop(version: u32, mode: Mode, condition: StartCondition) -> StackSpec {
     }
 }
 
-fn deploy(world: &mut World, version: u32, mode: Mode) -> Vec<String> {
+pub(super) fn deploy(world: &mut World, version: u32, mode: Mode) -> Vec<String> {
     let spec = shop(version, mode, StartCondition::Completed);
     apply(world, &Request::DeployStack { spec, prune: true })
 }
@@ -206,26 +221,26 @@ fn apply(world: &mut World, request: &Request) -> Vec<String> {
     changes.remove(0).details
 }
 
-fn run(world: &mut World) {
+pub(super) fn run(world: &mut World) {
     world.run_workers();
     world.pass(Duration::from_secs(6));
     world.run_workers();
 }
 
-fn end_migration(world: &mut World, state: TaskState) {
+pub(super) fn end_migration(world: &mut World, state: TaskState) {
     let task = newest(world, "migrate").id;
     world.end(&task, state);
     run(world);
 }
 
-fn newest(world: &World, name: &str) -> Task {
+pub(super) fn newest(world: &World, name: &str) -> Task {
     let service = world.view().service_by_name(&format!("shop_{name}")).unwrap();
     let tasks = world.view().tasks_of_service(&service.id);
     Task::clone(tasks.max_by_key(|task| task.sequence).unwrap())
 }
 
 /// Returns the release that the service runs.
-fn running(world: &World, name: &str) -> Option<u32> {
+pub(super) fn running(world: &World, name: &str) -> Option<u32> {
     let view = world.view();
     let mut tasks = view.tasks_of_service(&view.service_by_name(&format!("shop_{name}"))?.id);
     let task = tasks.find(|task| task.status.state == TaskState::Running)?;

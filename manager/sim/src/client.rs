@@ -174,6 +174,7 @@ impl Client {
                         | Request::CreateNetwork { .. }
                         | Request::Bootstrap { .. }
                         | Request::DeployStack { .. }
+                        | Request::DeployProject { .. }
                 );
                 // A conflict on a unique name means that a retry was applied twice. Conflicts on ports and
                 // subnets are excluded, since other users may have taken those.
@@ -182,7 +183,10 @@ impl Client {
                     .as_ref()
                     .is_some_and(|field| field.contains("ports[") || field.contains("subnets["));
                 // Such a stack would never exist, so its features would go untested.
-                let is_deploy = matches!(operation.request, Request::DeployStack { .. });
+                let is_deploy = matches!(
+                    operation.request,
+                    Request::DeployStack { .. } | Request::DeployProject { .. }
+                );
                 if is_deploy
                     && refusal.code == RejectionCode::Invalid
                     && refusal.field.is_some()

@@ -33,6 +33,8 @@ kinds! {
         RestorePreviousSpec: Request::RestorePreviousSpec { .. },
         PauseUpdate: Request::PauseUpdate { .. },
         ScaleServices: Request::ScaleServices { .. },
+        ChangeServices: Request::ChangeServices { .. },
+        DeployProject: Request::DeployProject { .. },
         RunService: Request::RunService { .. },
         DeployStack: Request::DeployStack { .. },
         RollbackStack: Request::RollbackStack { .. },

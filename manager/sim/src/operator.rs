@@ -75,7 +75,8 @@ impl Operator {
                 let automated: Vec<_> = automated.copied().collect();
                 automation_request(rng.pick(&automated).or(rng.pick(&services))?, rng)
             }
-            80..91 => update_request(rng.pick(&services)?, rng),
+            80..85 => Some(lifecycle_request(rng.pick(&services)?, rng)),
+            85..91 => update_request(rng.pick(&services)?, rng),
             91..93 => Some(Request::RunService {
                 source: shoal_core::request::RunSource::Deployed(rng.pick(&services)?.spec.name.clone()),
                 options: Default::default(),
@@ -136,6 +137,19 @@ fn automation_request(service: &Arc<Service>, rng: &mut Rng) -> Option<Request> 
         (None, None) => AutomationChange::Rebalance { reference },
     };
     Some(Request::ChangeAutomation(change))
+}
+
+/// Stops a service or restarts it, and usually starts one that is stopped.
+fn lifecycle_request(service: &Service, rng: &mut Rng) -> Request {
+    use shoal_core::request::ServiceChange;
+    let change = match rng.between(0, 4) {
+        0 => ServiceChange::Restart(Default::default()),
+        1 => ServiceChange::Start,
+        _ if service.is_stopped() => ServiceChange::Start,
+        _ => ServiceChange::Stop(Default::default()),
+    };
+    let references = vec![service.spec.name.clone()];
+    Request::ChangeServices { references, change }
 }
 
 fn update_request(service: &Arc<Service>, rng: &mut Rng) -> Option<Request> {

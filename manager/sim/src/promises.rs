@@ -65,7 +65,9 @@ pub(super) fn check_event(view: &StoreView, event: &Event) -> Result<(), String>
         (Object::Task(new), Some(Object::Task(old))) => {
             check_stop(view, old, new).and(check_data(view, Some(old), new))
         }
-        (Object::Task(new), _) if view.task(&new.id).is_some() => check_data(view, None, new),
+        (Object::Task(new), _) if view.task(&new.id).is_some() => {
+            check_stays_stopped(view, new).and(check_data(view, None, new))
+        }
         (Object::Service(service), _) => check_runs(service).and(check_canary(service)),
         _ => Ok(()),
     }
@@ -144,6 +146,18 @@ fn check_data(view: &StoreView, old: Option<&Task>, task: &Task) -> Result<(), S
         None if volumes::reports(node, name) => {
             Err(format!("task {id} was assigned to an outdated copy of {name}"))
         }
+        None => Ok(()),
+    }
+}
+
+/// Checks that a stopped service gets no task. A user may still run a job by hand, or try canaries.
+fn check_stays_stopped(view: &StoreView, task: &Task) -> Result<(), String> {
+    let service = view.service(&task.service).filter(|service| service.is_stopped());
+    match service.filter(|_| task.run == 0 && !task.slot.is_canary()) {
+        Some(service) => Err(format!(
+            "{} is stopped, but got the task {}",
+            service.spec.name, task.id
+        )),
         None => Ok(()),
     }
 }

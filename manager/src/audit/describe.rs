@@ -80,6 +80,9 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
                 .image
         )),
         "Control/UpdateService" => service_changes(view, decode(message)?),
+        "Control/ChangeServices" => {
+            Some(format!("{:?}", decode::<v1::ChangeServicesRequest>(message)?.action()).to_lowercase())
+        }
         "Control/ScaleServices" => {
             let counts = decode::<v1::ScaleServicesRequest>(message)?
                 .scales

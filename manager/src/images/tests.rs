@@ -73,6 +73,7 @@ fn task(number: u64, desired: DesiredState, state: TaskState) -> Task {
         wait: None,
         stop: Default::default(),
         run: 0,
+        dismissed: false,
     }
 }
 

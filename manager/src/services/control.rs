@@ -181,6 +181,16 @@ impl Control for ControlService {
             .map(Response::new)
     }
 
+    async fn change_services(
+        &self,
+        request: Request<v1::ChangeServicesRequest>,
+    ) -> RpcResult<v1::ChangeServicesResponse> {
+        let attempt = Attempt::from_request(&request);
+        self.stop_or_start(&CallScope::of(&request), request.into_inner(), attempt)
+            .await
+            .map(Response::new)
+    }
+
     async fn rollback_service(
         &self,
         request: Request<v1::RollbackServiceRequest>,

@@ -115,11 +115,19 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     if !guards.output.is_empty() {
         rules.chain(OUTPUT, filter(Hook::Output), guards.output);
     }
-    let open = all([
-        input_is(&link),
-        protocol_and_port(),
-        vec![Expression::member(OPEN, Register(0))],
-    ]);
+    let open = match desired
+        .tables
+        .node
+        .open_host_ports
+        .contains(&crate::desired::ALL_HOST_PORTS)
+    {
+        true => input_is(&link),
+        false => all([
+            input_is(&link),
+            protocol_and_port(),
+            vec![Expression::member(OPEN, Register(0))],
+        ]),
+    };
     let mut input = guards.input;
     input.extend([
         then(all([input_is(&link), established()]), &Verdict::Accept),

@@ -154,6 +154,7 @@ impl StageBuilder<'_> {
             return Ok(false);
         }
         spec.payloads.push(PayloadFile {
+            variable: None,
             target: PathBuf::from(&requested.target),
             uid: *uid,
             gid: *gid,

@@ -122,7 +122,7 @@ fn task_container(posted: &PostedReport, status: Option<&ContainerStatus>) -> v1
         ports: task.ports.iter().copied().map(Into::into).collect(),
         health: health.to_owned(),
         paused: status.is_some_and(|status| status.is_paused),
-        own: task.layer().map(|id| id.to_string()).unwrap_or_default(),
+        own: task.standalone_id().map(|id| id.to_string()).unwrap_or_default(),
         mounts: Vec::new(),
         spec: None,
         origin: None,

@@ -108,14 +108,18 @@ fn is_running(status: &ContainerStatus) -> bool {
 fn task_target(posted: &PostedReport, status: Option<&ContainerStatus>) -> Target {
     let state = posted.report.state;
     let layer = posted.task.layer();
-    // An exited standalone container no longer exists in the runtime, so use the ID of its writable layer.
+    // An exited container no longer exists in the runtime, so use the ID of its writable layer if that is kept.
     let files = layer.clone().filter(|_| status.is_none());
     let has_ended =
         |status: &ContainerStatus| state.is_terminal() || matches!(status.state, ContainerState::Exited(_));
     Target {
         is_in_teardown: layer.is_some() && status.is_some_and(has_ended),
         container: files.unwrap_or_else(|| posted.container.clone()),
-        standalone_id: layer.map(|id| id.to_string()).unwrap_or_default(),
+        standalone_id: posted
+            .task
+            .standalone_id()
+            .map(|id| id.to_string())
+            .unwrap_or_default(),
         task: posted.task.id.to_string(),
         name: posted.task.name(),
         is_running: status.is_some_and(is_running),

@@ -50,14 +50,16 @@ impl WorkerView {
     /// Returns the name of the standalone container with this ID, if it has a task on this node.
     pub fn container_name(&self, id: &shoal_agent_runtime::ContainerId) -> Option<String> {
         let mut tasks = self.board.all().into_iter().map(|posted| posted.task);
-        let task = tasks.find(|task| task.layer().as_ref() == Some(id))?;
+        let task = tasks.find(|task| task.standalone_id().as_ref() == Some(id))?;
         Some(task.service_name.clone())
     }
 
     /// Returns whether the standalone container with this ID has a task that has not ended.
     pub fn is_running(&self, id: &shoal_agent_runtime::ContainerId) -> bool {
         let mut tasks = self.board.all().into_iter();
-        tasks.any(|posted| posted.task.layer().as_ref() == Some(id) && !posted.report.state.is_terminal())
+        tasks.any(|posted| {
+            posted.task.standalone_id().as_ref() == Some(id) && !posted.report.state.is_terminal()
+        })
     }
 
     /// Returns the status of this node's container network.

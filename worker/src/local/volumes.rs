@@ -253,6 +253,7 @@ pub(crate) fn is_anonymous(volume: &Volume) -> bool {
         |id: &str| crate::tasks::name::parse_container_id(id).is_some() || service_of_container(id).is_some();
     of_container.is_some_and(|(container, _)| is_container(container))
         || volume.labels.contains_key(ANONYMOUS_LABEL)
+        || shoal_core::model::kept_files::service_of_volume(&volume.name).is_some()
 }
 
 #[cfg(test)]

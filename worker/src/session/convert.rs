@@ -51,6 +51,7 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         },
         id: task.id,
         service: task.service,
+        revision: task.revision,
         service_name: assignment.service_name,
         stack_name: assignment.stack_name,
         service_labels: assignment.service_labels,

@@ -10,6 +10,7 @@ use shoal_core::model::task_labels::CONTAINER_NAME_LABEL;
 use shoal_core::model::{
     Attachment, ContainerIdFormat, DataId, DesiredState, Labels, LiveLimits, MacAddress, NetworkId,
     NetworkMode, NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
+    kept_files,
 };
 use shoal_core::plan::dispatcher::TablesDiff;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,9 @@ use std::time::Duration;
 pub struct AssignedTask {
     pub id: TaskId,
     pub service: ServiceId,
+    /// The number of the task's revision, or 0 if an earlier release stored the task.
+    #[serde(default)]
+    pub revision: u64,
     /// The last known name of the service. It is kept after the service is removed.
     pub service_name: String,
     pub stack_name: String,
@@ -105,8 +109,22 @@ impl AssignedTask {
     /// Returns the ID under which the container's writable layer is kept, or `None` if the layer is removed
     /// with the container.
     pub fn layer(&self) -> Option<ContainerId> {
-        let id = self.own.then(|| container_id(&self.service));
-        id.and_then(|id| id.parse().ok())
+        let kept = || {
+            kept_files::layer(&self.service, &self.slot, self.revision)
+                .parse()
+                .ok()
+        };
+        self.standalone_id().or_else(|| self.keeps_files().then(kept)?)
+    }
+
+    /// Returns the ID by which users know a standalone container in all its runs.
+    pub fn standalone_id(&self) -> Option<ContainerId> {
+        self.own.then(|| container_id(&self.service))?.parse().ok()
+    }
+
+    /// Returns whether this is a replica that [keeps its files](kept_files).
+    pub fn keeps_files(&self) -> bool {
+        !self.own && self.spec.container.keeps_files()
     }
 
     /// Returns the settings that may change while the task runs.

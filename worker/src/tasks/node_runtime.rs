@@ -435,8 +435,8 @@ impl TaskRuntime for NodeRuntime {
 
     async fn remove(&self, id: &ContainerId, task: Option<&AssignedTask>) -> Result<(), Failure> {
         let volumes = match task {
-            // Keep a standalone container's anonymous volumes until its writable layer is removed.
-            Some(task) if task.own => Some(Vec::new()),
+            // Anonymous volumes last at least as long as a writable layer that is kept.
+            Some(task) if task.layer().is_some() => Some(Vec::new()),
             Some(task) => self.anonymous_volumes(id, task).await,
             None => None,
         };

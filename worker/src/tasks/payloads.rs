@@ -66,6 +66,7 @@ pub(crate) fn files(task: &AssignedTask) -> Vec<PayloadFile> {
     let payloads = task.spec.container.payloads.iter();
     let file = payloads.map(|payload| PayloadFile {
         target: PathBuf::from(&payload.target),
+        variable: payload.variable().map(str::to_owned),
         uid: payload.uid,
         gid: payload.gid,
         mode: payload.mode,

@@ -44,7 +44,7 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// passes through `Withdrawing` before `PreStop`. A task with no running process skips ahead to `Detaching`.
 ///
 /// - `Attaching`, `Withdrawing` and `Detaching` apply only to tasks with their own network interfaces.
-/// - `Deferred` precedes `Creating` for a task with plugin volumes that may not start yet.
+/// - `Deferred` precedes `Creating` for a task with plugin volumes or kept files that may not start yet.
 /// - `AwaitingWriters` precedes `Checking` for a task with writable data.
 /// - `PostStart` and `PreStop` apply only to tasks with such hooks.
 /// - A failure to fetch, create or attach waits in `Refused` until the restart delay has passed.

@@ -179,7 +179,7 @@ pub fn container_spec(
     })
 }
 
-/// Returns a standalone container's default host name: its short ID, as in Docker.
+/// Returns the default host name of a container whose files are kept: its short ID, as in Docker.
 fn standalone_hostname(task: &AssignedTask) -> Option<String> {
     let has_own_network = matches!(
         task.spec.container.network,

@@ -755,6 +755,8 @@ impl ValueGen {
                     TaskReason::Unhealthy,
                     TaskReason::CheckPassing,
                     TaskReason::CheckFailing,
+                    TaskReason::CheckPending,
+                    TaskReason::Paused,
                 ])
             }),
         }
@@ -781,6 +783,7 @@ impl ValueGen {
             status: self.status(),
             not_before: self.maybe(Self::timestamp),
             run: self.number(),
+            dismissed: self.flag(),
             sequence: self.number(),
             restarts: RestartHistory {
                 count: self.number_u32(),

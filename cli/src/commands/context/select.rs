@@ -4,17 +4,18 @@
 
 use crate::{
     complete::{Names, names},
+    connect::project::LOCAL,
     context::{Context, set_current_context},
     output::print,
 };
 use anyhow::Result;
 
 /// Docker's name for the local daemon.
-const LOCAL: &str = "default";
+const DEFAULT: &str = "default";
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct UseArgs {
-    /// Context to use; `default` selects the local daemon
+    /// Context to use; `local` or `default` selects the local daemon
     #[arg(value_name = "CONTEXT", add = names(Names::Contexts))]
     context: String,
 }
@@ -22,7 +23,7 @@ pub(crate) struct UseArgs {
 pub(crate) fn run(args: &UseArgs) -> Result<()> {
     let name = &args.context;
     let exists = Context::read(name).map(drop);
-    if name == LOCAL && exists.is_err() {
+    if [DEFAULT, LOCAL].contains(&name.as_str()) && exists.is_err() {
         set_current_context(None)?;
     } else {
         exists?;

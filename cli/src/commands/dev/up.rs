@@ -28,17 +28,46 @@ pub(crate) struct UpArgs {
     folders: DevDirs,
     #[command(flatten)]
     pools: PoolArgs,
-    /// Host port that containers may reach through host-gateway; may be repeated
+    /// Host port that containers may reach; may be repeated (default: all)
     #[arg(long, value_name = "PORT[/tcp|/udp]", value_delimiter = ',')]
     open_host_port: Vec<String>,
+    /// Allow plain HTTP and unverified certificates for a registry or address range; may be repeated
+    #[arg(long, value_name = "HOST[:PORT]|CIDR", value_delimiter = ',')]
+    insecure_registry: Vec<String>,
+    /// Mirror to try before a registry (Docker Hub if none is named); may be repeated
+    #[arg(long, value_name = "[REGISTRY=]URL", value_delimiter = ',')]
+    registry_mirror: Vec<String>,
+    /// Directory with registry certificates in HOST[:PORT] subdirectories; may be repeated
+    #[arg(long, value_name = "DIR", value_delimiter = ',')]
+    registry_certs_dir: Vec<String>,
 }
 
 impl UpArgs {
     /// Returns the flags to pass to the daemon.
     fn flags(&self) -> Vec<String> {
-        let ports = self.open_host_port.iter();
-        let ports = ports.map(|port| format!("--open-host-port={port}"));
-        self.pools.flags().into_iter().chain(ports).collect()
+        let settings = self.settings().map(|(flag, value)| format!("{flag}={value}"));
+        let has_ports =
+            !self.open_host_port.is_empty() || std::env::var_os("SHOAL_OPEN_HOST_PORTS").is_some();
+        let all_ports = (!has_ports).then(|| "--open-host-port=all".to_owned());
+        self.pools
+            .flags()
+            .into_iter()
+            .chain(settings)
+            .chain(all_ports)
+            .collect()
+    }
+
+    /// Returns the flags that apply only when the daemon starts, each with a value.
+    fn settings(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let lists = [
+            ("--open-host-port", &self.open_host_port),
+            ("--insecure-registry", &self.insecure_registry),
+            ("--registry-mirror", &self.registry_mirror),
+            ("--registry-certs-dir", &self.registry_certs_dir),
+        ];
+        lists
+            .into_iter()
+            .flat_map(|(flag, values)| values.iter().map(move |value| (flag, value)))
     }
 }
 
@@ -55,11 +84,10 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
             note(&format!("The cluster runs already (shoald, process {pid})."));
             give_socket_to_caller(&dirs);
             print_host_hint(client, &dirs).await;
-            if !args.open_host_port.is_empty() {
-                note(
-                    "--open-host-port only applies when the daemon starts: run `shoal dev down`, then \
-                     `dev up` with the flag.",
-                );
+            if let Some((flag, _)) = args.settings().next() {
+                note(&format!(
+                    "{flag} only applies when the daemon starts: run `shoal dev down`, then `dev up` with the flag."
+                ));
             }
             warn_if_pools_differ(&dirs, &args.pools).await?;
             return Ok(());

@@ -38,3 +38,14 @@ pub(crate) async fn run(client: &Client, args: PushArgs) -> Result<()> {
     }
     print(&text)
 }
+
+pub(crate) async fn push_image(client: &Client, image: &str, quiet: bool) -> Result<()> {
+    run(
+        client,
+        PushArgs {
+            quiet,
+            reference: image.to_owned(),
+        },
+    )
+    .await
+}

@@ -5,7 +5,7 @@ use crate::{
     commands::service::list_services,
     complete::{Names, names},
     compose_files::{ComposeArgs, Project},
-    connect::Connection,
+    connect::{Connection, local},
     response::rpc_error,
 };
 use anyhow::{Result, ensure};
@@ -14,7 +14,13 @@ use shoal_api::{
     logs::LogReader,
     v1::{self, logs_request::Of, logs_response::Response},
 };
-use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    pin::pin,
+    rc::Rc,
+    time::Duration,
+};
 
 /// The earlier lines are sorted in memory.
 const MAX_SORTED_BYTES: usize = 256 << 20;
@@ -31,133 +37,222 @@ pub(crate) struct StackLogsArgs {
     stack: Option<String>,
 }
 
-/// Prints the stack's logs from this time on, until they end.
-pub(crate) async fn follow_since(
-    client: &Client,
-    stack: &str,
-    since: shoal_core::model::WallTime,
-) -> Result<()> {
-    let options = LogOptions {
-        follow: true,
-        since: Some(since),
-        ..LogOptions::default()
-    };
-    let stack = Some(stack.to_owned());
-    Box::pin(run(client, StackLogsArgs { options, stack })).await
+/// The lines of a stack that are printed, and their form.
+pub(crate) struct LogView<'a> {
+    /// Selects services by their full names.
+    pub(crate) is_shown: &'a dyn Fn(&str) -> bool,
+    pub(crate) hidden_tasks: BTreeSet<String>,
+    pub(crate) prefix: PrefixOptions,
+}
+
+/// Prints each line of a stack's services once.
+pub(crate) struct StackLogs<'a> {
+    connection: &'a Connection,
+    stack: &'a str,
+    options: LogOptions,
+    view: LogView<'a>,
+    printer: RefCell<Printer>,
+    /// The end of the lines that have been read, by service and task id.
+    cursors: RefCell<BTreeMap<String, BTreeMap<String, v1::LogCursor>>>,
 }
 
 pub(crate) async fn run(client: &Client, StackLogsArgs { options, stack }: StackLogsArgs) -> Result<()> {
     options.check()?;
-    let stack = match stack.filter(|it| !it.is_empty()) {
-        Some(stack) => stack,
-        None => Project::find(&ComposeArgs::default(), client.host.to.as_deref())?.stack,
-    };
-    let connection = client.connect().await?;
-    let ids = async || {
-        anyhow::Ok(BTreeSet::from_iter(
-            list_services(&connection, stack.clone())
-                .await?
-                .iter()
-                .map(|it| it.service.id.to_string()),
-        ))
-    };
-    let mut known = ids().await?;
-    let mut requests = Vec::from_iter(known.iter().map(|id| options.request(Of::Service(id.clone()))));
-    let mut printer = Printer::new(
-        PrefixOptions {
-            no_task_ids: true,
-            ..PrefixOptions::default()
-        },
-        &options,
-    );
-    print_sorted(&connection, &mut requests, &mut printer).await?;
-    if !options.follow {
-        return Ok(());
-    }
-    let printer = RefCell::new(printer);
-    let mut streams =
-        FuturesUnordered::from_iter(requests.into_iter().map(|it| follow(&connection, it, &printer)));
-    loop {
-        if let Ok(Some(result)) = tokio::time::timeout(POLL_INTERVAL, streams.next()).await {
-            result?;
-        }
-        // The streams report a lost connection.
-        for id in ids()
-            .await
-            .unwrap_or_default()
-            .into_iter()
-            .filter(|id| known.insert(id.clone()))
-        {
-            let mut request = options.request(Of::Service(id));
-            request.options.get_or_insert_default().tail = None;
-            streams.push(follow(&connection, request, &printer));
-        }
-        if streams.is_empty() {
-            return Ok(());
-        }
-    }
-}
-
-/// Prints the lines that exist, and records in each request where they end.
-async fn print_sorted(
-    connection: &Connection,
-    requests: &mut [v1::LogsRequest],
-    printer: &mut Printer,
-) -> Result<()> {
-    let (mut all, mut bytes) = (Vec::new(), 0);
-    for request in requests {
-        let mut once = request.clone();
-        once.options.get_or_insert_default().follow = false;
-        let mut stream = connection
-            .logs()
-            .stream(once)
-            .await
-            .map_err(rpc_error)?
-            .into_inner();
-        while let Some(message) = stream.message().await.map_err(rpc_error)? {
-            let Some(Response::Lines(mut batch)) = message.response else {
-                printer.print(message.response)?;
-                continue;
+    let (stack, connection) = match stack.filter(|it| !it.is_empty()) {
+        Some(stack) => (stack, client.connect().await?),
+        None => {
+            let project = Project::find(&ComposeArgs::default(), client.host.to.as_deref())?;
+            let cluster = client.host.for_project(Some(&project)).await?;
+            let host = if cluster.name.is_some() || local::exists() {
+                &cluster.host
+            } else {
+                &client.host
             };
-            // Lines with one timestamp are written together, so none of them is still to come.
-            let cursor = batch.lines.last().map(|it| v1::LogCursor {
-                wall: it.wall,
-                count: u64::MAX,
-            });
-            request.cursors.extend(cursor.map(|it| (batch.task.clone(), it)));
-            let (lines, batch) = (std::mem::take(&mut batch.lines), Rc::new(batch));
-            bytes += lines
-                .iter()
-                .map(|it| size_of_val(it) + it.data.len())
-                .sum::<usize>();
-            ensure!(
-                bytes <= MAX_SORTED_BYTES,
-                "the logs exceed {} MiB: use --tail or --since",
-                MAX_SORTED_BYTES >> 20
-            );
-            all.extend(lines.into_iter().map(|line| (line, Rc::clone(&batch))));
+            (project.stack, Connection::open(&host.resolve()?).await?)
         }
+    };
+    // The argument may be an ID.
+    let services = list_services(&connection, stack.clone()).await?;
+    let stack = services.first().map_or(stack, |summary| summary.stack.clone());
+    let prefix = PrefixOptions {
+        no_task_ids: true,
+        ..PrefixOptions::default()
+    };
+    let view = LogView {
+        is_shown: &|_| true,
+        hidden_tasks: BTreeSet::new(),
+        prefix,
+    };
+    let logs = StackLogs::new(&connection, &stack, options, view);
+    match logs.options.follow {
+        true => logs.follow(false).await,
+        false => logs.print().await,
     }
-    all.sort_by_key(|(line, _)| line.wall);
-    all.into_iter().try_for_each(|(line, batch)| {
-        printer.writer.lines(&v1::TaskLines {
-            lines: vec![line],
-            ..Rc::unwrap_or_clone(batch)
-        })
-    })
 }
 
-async fn follow(connection: &Connection, request: v1::LogsRequest, printer: &RefCell<Printer>) -> Result<()> {
-    let open = |request| {
-        let mut logs = connection.logs();
-        async move { logs.stream(request).await }
-    };
-    let mut reader = match LogReader::open(request, open).await {
-        Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-        reader => reader.map_err(rpc_error)?,
-    };
-    while let Some(message) = reader.next().await.map_err(rpc_error)? {
-        printer.borrow_mut().print(message.response)?;
+impl<'a> StackLogs<'a> {
+    pub(crate) fn new(
+        connection: &'a Connection,
+        stack: &'a str,
+        options: LogOptions,
+        view: LogView<'a>,
+    ) -> Self {
+        let printer = RefCell::new(Printer::new(view.prefix, &options));
+        Self {
+            connection,
+            stack,
+            options,
+            view,
+            printer,
+            cursors: RefCell::default(),
+        }
     }
-    Ok(())
+
+    /// Follows the logs while `work` runs, and then prints the lines that were still on their way.
+    pub(crate) async fn follow_during<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut work = pin!(work);
+        let result = tokio::select! {
+            result = &mut work => result,
+            Err(error) = Box::pin(self.follow(true)) => return Err(error),
+        };
+        let rest = self.print().await;
+        result.and_then(|value| rest.map(|()| value))
+    }
+
+    /// Prints the lines that exist and have not been printed, sorted by time.
+    pub(crate) async fn print(&self) -> Result<()> {
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        for service in self.services().await? {
+            let mut request = self.request(&service);
+            request.options.get_or_insert_default().follow = false;
+            let mut stream = match self.connection.logs().stream(request).await {
+                Err(status) if status.code() == tonic::Code::NotFound => continue,
+                stream => stream.map_err(rpc_error)?.into_inner(),
+            };
+            while let Some(message) = stream.message().await.map_err(rpc_error)? {
+                let Some(Response::Lines(mut batch)) = message.response else {
+                    self.printer.borrow_mut().print(message.response)?;
+                    continue;
+                };
+                let lines = Vec::from_iter(batch.lines.drain(..));
+                bytes += lines
+                    .iter()
+                    .map(|it| size_of_val(it) + it.data.len())
+                    .sum::<usize>();
+                ensure!(
+                    bytes <= MAX_SORTED_BYTES,
+                    "the logs exceed {} MiB: use --tail or --since",
+                    MAX_SORTED_BYTES >> 20
+                );
+                let batch = Rc::new(batch);
+                all.extend(
+                    lines
+                        .into_iter()
+                        .map(|line| (line, service.clone(), Rc::clone(&batch))),
+                );
+            }
+        }
+        all.sort_by_key(|(line, ..)| line.wall);
+        for (line, service, batch) in all {
+            self.write(
+                &service,
+                v1::TaskLines {
+                    lines: vec![line],
+                    ..Rc::unwrap_or_clone(batch)
+                },
+            )?;
+        }
+        // Lines with one timestamp are written together, so none of them is still to come.
+        let mut cursors = self.cursors.borrow_mut();
+        cursors
+            .values_mut()
+            .flat_map(BTreeMap::values_mut)
+            .for_each(|cursor| cursor.count = u64::MAX);
+        Ok(())
+    }
+
+    /// Prints all lines until the services are gone or, if it `waits`, until it is cancelled.
+    async fn follow(&self, waits: bool) -> Result<()> {
+        self.print().await?;
+        let (mut known, mut streams) = (BTreeSet::new(), FuturesUnordered::new());
+        let first = self.services().await?;
+        loop {
+            // The streams report a lost connection.
+            for id in self.services().await.unwrap_or_default() {
+                let mut request = self.request(&id);
+                request
+                    .options
+                    .get_or_insert_default()
+                    .tail
+                    .take_if(|_| !first.contains(&id));
+                streams.extend(known.insert(id.clone()).then(|| self.follow_service(id, request)));
+            }
+            match tokio::time::timeout(POLL_INTERVAL, streams.next()).await {
+                Ok(Some(result)) => result?,
+                Ok(None) if waits => tokio::time::sleep(POLL_INTERVAL).await,
+                Ok(None) => return Ok(()),
+                Err(_elapsed) => {}
+            }
+        }
+    }
+
+    async fn follow_service(&self, service: Rc<str>, request: v1::LogsRequest) -> Result<()> {
+        let open = |request| {
+            let mut logs = self.connection.logs();
+            async move { logs.stream(request).await }
+        };
+        let mut reader = match LogReader::open(request, open).await {
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+            reader => reader.map_err(rpc_error)?,
+        };
+        while let Some(message) = reader.next().await.map_err(rpc_error)? {
+            match message.response {
+                Some(Response::Lines(batch)) => self.write(&service, batch)?,
+                other => self.printer.borrow_mut().print(other)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints lines, and records where they end.
+    fn write(&self, service: &str, batch: v1::TaskLines) -> Result<()> {
+        let mut cursors = self.cursors.borrow_mut();
+        let cursor = cursors
+            .entry(service.to_owned())
+            .or_default()
+            .entry(batch.task.clone())
+            .or_default();
+        for line in &batch.lines {
+            let count = if line.wall == cursor.wall {
+                cursor.count.saturating_add(1)
+            } else {
+                1
+            };
+            *cursor = v1::LogCursor {
+                wall: line.wall,
+                count,
+            };
+        }
+        match self.view.hidden_tasks.contains(&batch.task) {
+            true => Ok(()),
+            false => self.printer.borrow_mut().print(Some(Response::Lines(batch))),
+        }
+    }
+
+    /// Returns the ids of the services to show.
+    async fn services(&self) -> Result<BTreeSet<Rc<str>>> {
+        let services = crate::commands::stack::destination::services_of(self.connection, self.stack).await?;
+        let shown = services
+            .iter()
+            .filter(|summary| (self.view.is_shown)(&summary.service.spec.name));
+        Ok(shown.map(|summary| summary.service.id.as_str().into()).collect())
+    }
+
+    fn request(&self, service: &str) -> v1::LogsRequest {
+        let cursors = self.cursors.borrow().get(service).cloned().unwrap_or_default();
+        v1::LogsRequest {
+            cursors: cursors.into_iter().collect(),
+            ..self.options.request(Of::Service(service.to_owned()))
+        }
+    }
 }

@@ -38,6 +38,7 @@ pub(crate) async fn run(client: &Client, args: LogsArgs) -> Result<()> {
         no_task_ids: args.no_task_ids,
         no_trunc: args.no_trunc,
         no_resolve: args.no_resolve,
+        compose_stack_bytes: None,
     };
     args.options.check()?;
     let connection = client.connect().await?;

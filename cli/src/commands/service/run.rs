@@ -63,15 +63,24 @@ pub(crate) async fn run(client: &Client, args: RunArgs) -> Result<()> {
     let id = Box::pin(create(client, &connection, args, tty))
         .await
         .map_err(not_run)?;
-    let name = get_service(&connection, &id).await?.spec.name;
-    if detach {
-        print(&format!("{name}\n"))?;
-        return wait::until_started(&connection, &id, 1).await.map_err(not_run);
-    }
     let options = SessionOptions {
         interactive: true,
         tty,
         detach: None,
+    };
+    follow_run(connection, id, (!detach).then_some(options)).await
+}
+
+/// Attaches to a run with these options and removes it afterwards, or else waits until it has started.
+pub(crate) async fn follow_run(
+    connection: Connection,
+    id: String,
+    options: Option<SessionOptions>,
+) -> Result<()> {
+    let name = get_service(&connection, &id).await?.spec.name;
+    let Some(options) = options else {
+        print(&format!("{name}\n"))?;
+        return wait::until_started(&connection, &id, 1).await.map_err(not_run);
     };
     let result = match wait::until_ready(&connection, &id, 1).await {
         Err(error) => Err(not_run(error)),
@@ -143,6 +152,7 @@ async fn create(client: &Client, connection: &Connection, args: RunArgs, tty: bo
         awaits_client: !detach,
         replica,
         request_id: request_id(),
+        ..v1::RunServiceRequest::default()
     };
     Ok(connection
         .control()

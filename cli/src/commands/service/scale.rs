@@ -21,7 +21,7 @@ pub(crate) struct ScaleArgs {
     pub(crate) scales: Vec<v1::Scale>,
 }
 
-fn parse_scale(text: &str) -> Result<v1::Scale, String> {
+pub(crate) fn parse_scale(text: &str) -> Result<v1::Scale, String> {
     let parsed = text.rsplit_once('=').and_then(|(reference, replicas)| {
         Some(v1::Scale {
             reference: (!reference.is_empty()).then(|| reference.to_owned())?,

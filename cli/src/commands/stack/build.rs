@@ -102,6 +102,7 @@ async fn run_builds(
     stack: &StackSpec,
     options: v1::ImageBuildOptions,
 ) -> Result<BTreeMap<String, BuiltImage>> {
+    check_names(&builds)?;
     let builders = BTreeMap::from_iter(
         builds
             .iter()
@@ -153,6 +154,35 @@ async fn run_builds(
         built.insert(builds[service].image.clone(), BuiltImage { reference, digest });
     }
     Ok(built)
+}
+
+/// Refuses to build different images under one name, since all services with that name would run the last one.
+fn check_names(builds: &BTreeMap<String, Build>) -> Result<()> {
+    let mut first = BTreeMap::new();
+    for (service, build) in builds {
+        let sources = (
+            &build.context,
+            &build.dockerfile,
+            &build.dockerfile_inline,
+            &build.target,
+            &build.arguments,
+            &build.contexts,
+        );
+        let (other, expected) = first
+            .entry(short_name(&build.image))
+            .or_insert((service, sources));
+        if *expected != sources {
+            let message = format!(
+                "services {other} and {service} build different images under the name {}",
+                build.image
+            );
+            return Err(hinted(
+                message,
+                "Give each its own `image`, or keep only one `build`.",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the images that a build reads, by their names in its Dockerfile.
@@ -250,6 +280,17 @@ pub(super) async fn build_images(
         .collect())
 }
 
+/// Returns whether the build's folder and Dockerfile are at hand. A project may have been downloaded without them.
+pub(super) fn has_sources(build: &Build) -> bool {
+    let context = Path::new(&build.context);
+    let defaults = ["Dockerfile", "dockerfile", "Containerfile"];
+    let has_file = match &build.dockerfile {
+        Some(path) => Path::new(path).exists(),
+        None => build.dockerfile_inline.is_some() || defaults.iter().any(|name| context.join(name).exists()),
+    };
+    context.is_dir() && has_file
+}
+
 /// Reports that an operator's images are not built.
 async fn skip_builds(
     connection: &Connection,
@@ -258,7 +299,7 @@ async fn skip_builds(
 ) -> Result<()> {
     note_line("Ignoring `build`: an operator's images are built only with --build, or by `shoal up`");
     for (service, build) in builds {
-        let has_sources = Path::new(&build.context).is_dir();
+        let has_sources = has_sources(build);
         let request = v1::ResolveImageRequest {
             reference: build.image.clone(),
         };
@@ -326,7 +367,7 @@ pub(super) async fn pin_to_node(
     Ok(())
 }
 
-async fn local_image(connection: &Connection, image: &str) -> Result<Option<v1::Image>> {
+pub(super) async fn local_image(connection: &Connection, image: &str) -> Result<Option<v1::Image>> {
     let request = v1::ImageInspectRequest {
         reference: image.to_owned(),
     };
@@ -345,7 +386,7 @@ async fn is_provided(
     never_pulled: &BTreeSet<String>,
     omissions: &mut Omissions,
 ) -> Result<bool> {
-    let (image, has_sources) = (&build.image, Path::new(&build.context).is_dir());
+    let (image, has_sources) = (&build.image, has_sources(build));
     match local_image(connection, image).await? {
         Some(found) if has_sources && found.labels.contains_key(BUILT_LABEL) => return Ok(false),
         Some(_) => {}
@@ -433,5 +474,36 @@ fn relative_to_cwd(path: &str) -> PathBuf {
         Some(relative) if relative.as_os_str().is_empty() => PathBuf::from("."),
         Some(relative) => relative,
         None => path.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_services_share_an_image_name_only_if_they_build_the_same() {
+        let check = |image: &str, target: &str| {
+            let web = Build {
+                image: "shop:1".to_owned(),
+                target: "web".to_owned(),
+                ..Build::default()
+            };
+            let mail = Build {
+                image: image.to_owned(),
+                target: target.to_owned(),
+                ..Build::default()
+            };
+            check_names(&[("web".to_owned(), web), ("mail".to_owned(), mail)].into())
+                .map_err(|error| error.to_string())
+        };
+        assert_eq!(
+            (check("shop:1", "web"), check("shop:2", "mail")),
+            (Ok(()), Ok(()))
+        );
+        assert_eq!(
+            check("shop:1", "mail").unwrap_err(),
+            "services mail and web build different images under the name shop:1"
+        );
     }
 }

@@ -9,6 +9,8 @@ use super::{
         BuildMemory, BuildPolicy, build_confined, build_images, is_shadowed, keep_confined_builds,
         pin_to_node, replace_image,
     },
+    conventions,
+    destination::services_of,
     project::{self, Policy, Seeds},
     review::{OnLoss, Review},
 };
@@ -22,7 +24,7 @@ use crate::{
     complete::{Names, names},
     compose_files::{ComposeArgs, ComposeFiles, StackName},
     connect::Connection,
-    output::{note_line, one_line, print},
+    output::{note, note_line, one_line, print},
     progress::{FollowOptions, Omissions},
     registry_login,
     response::rpc_error,
@@ -35,7 +37,10 @@ use shoal_core::{
     data::volumes::policy::default_policy,
     model::{ServiceSpec, StackSpec, is_project_image},
 };
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DeployArgs {
@@ -50,6 +55,9 @@ pub(crate) struct DeployArgs {
     /// Build no image, and use the existing ones
     #[arg(long, conflicts_with = "build")]
     pub(super) no_build: bool,
+    /// Replace the tasks of all services, even of unchanged ones
+    #[arg(long)]
+    pub(super) force_recreate: bool,
     /// Show the changes without applying them
     #[arg(long)]
     pub(super) plan: bool,
@@ -80,6 +88,22 @@ pub(crate) struct DeployArgs {
     /// The parts of the project that the caller has left out.
     #[arg(skip)]
     pub(super) omissions: Omissions,
+    #[arg(skip)]
+    pub(super) project: ProjectDeploy,
+}
+
+/// The settings that only a project's commands give to a deploy.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ProjectDeploy {
+    /// The services that stay as they are.
+    pub(super) skipped: BTreeSet<String>,
+    pub(super) ignores_dependencies: bool,
+    pub(super) starts_ended: bool,
+    pub(super) stop_grace: Option<Duration>,
+    /// The digests of the node's images to use without asking a registry, by name.
+    pub(super) images: BTreeMap<String, String>,
+    /// Whether the caller waits for the services and needs standard output for itself.
+    pub(super) is_followed: bool,
 }
 
 impl DeployArgs {
@@ -90,6 +114,7 @@ impl DeployArgs {
             prune: false,
             build: false,
             no_build: false,
+            force_recreate: false,
             plan: false,
             resolve_image: "always".to_owned(),
             with_registry_auth: false,
@@ -104,6 +129,7 @@ impl DeployArgs {
             on_loss: OnLoss::Warn,
             default_backups: false,
             omissions: Omissions::default(),
+            project: ProjectDeploy::default(),
         }
     }
 }
@@ -166,7 +192,10 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         explicit: args.stack.as_deref(),
         fallback: None,
     };
-    let (connection, loaded, spec) = load(client, &args, &mut args.compose.read(name, false)?).await?;
+    let (connection, loaded, mut spec) = load(client, &args, &mut args.compose.read(name, false)?).await?;
+    let deployed = conventions::by_short_name(services_of(&connection, &spec.name).await?);
+    conventions::set_restart_default(&mut spec, &loaded, &deployed, false);
+    conventions::recreate(&mut spec, &deployed, |_| args.force_recreate);
     apply(connection, args, loaded, spec).await
 }
 
@@ -182,6 +211,7 @@ pub(super) async fn apply(
         built,
         mut review,
     } = prepare(&connection, &args, &mut loaded, &mut spec).await?;
+    let stack = spec.name.clone();
     // `--plan` must change nothing, including the credentials stored in the cluster.
     if args.with_registry_auth && !args.plan {
         let services = spec.services.values();
@@ -197,30 +227,18 @@ pub(super) async fn apply(
         .any(|service| !service.routing.routes.is_empty());
     let prune = args.prune || removes_orphans(&connection, &loaded, &spec.name).await?;
     let mut request = v1::DeployStackRequest {
-        gate: None,
-        default_backups: args.default_backups,
-        built_images: built,
-        spec: Some(spec.into()),
-        mirrors: loaded.mirrors.clone(),
         prune,
-        plan: true,
-        request_id: String::new(),
-        no_resolve_image: args.resolve_image == "never",
-        resolve_changed_images: args.resolve_image == "changed",
-        project_paths: loaded
-            .project_binds
-            .into_iter()
-            .filter(|_| args.plan && !args.host_paths)
-            .collect(),
+        built_images: built,
+        ..request(&args, &loaded, spec)
     };
-    if review.needs_plan() {
+    if review.needs_plan() || needs_new_leader(&request) {
         preview(&connection, &mut request, &mut review).await?;
     }
     if !args.plan {
         // The id expires, so it is created after the question.
         (request.gate, request.plan, request.request_id) = (Some(review.gate()?), false, request_id());
     }
-    let response = connection
+    let mut response = connection
         .control()
         .deploy_stack(request)
         .await
@@ -231,11 +249,53 @@ pub(super) async fn apply(
         "the managers run an older release, which has left out the mirrors"
     );
     mirror::warn_of_undeclared(&connection, &loaded.own_volumes, &response).await;
+    let is_skipped = |name: &str| {
+        name.strip_prefix(&format!("{stack}_"))
+            .is_some_and(|name| args.project.skipped.contains(name))
+    };
+    response.changes.retain(|change| !is_skipped(&change.service));
+    if args.project.is_followed && !args.plan {
+        review.add(&response);
+        let text = binds + &describe(&response, false);
+        text.lines().for_each(note);
+        return mirror::follow_deploy(&connection, &response).await;
+    }
     print(&binds)?;
     if has_routes && !args.plan {
         warn_of_bad_certificates(&connection, &response.changes).await;
     }
     report(&connection, response, args.plan, args.wait, review, seeds).await
+}
+
+/// Returns the request of a dry run.
+fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeployStackRequest {
+    let project_paths = loaded
+        .project_binds
+        .iter()
+        .filter(|_| args.plan && !args.host_paths);
+    v1::DeployStackRequest {
+        default_backups: args.default_backups,
+        spec: Some(spec.into()),
+        mirrors: loaded.mirrors.clone(),
+        plan: true,
+        no_resolve_image: args.resolve_image == "never",
+        resolve_changed_images: args.resolve_image == "changed",
+        project_paths: project_paths.cloned().collect(),
+        skipped_services: args.project.skipped.iter().cloned().collect(),
+        ignore_dependencies: args.project.ignores_dependencies,
+        start_ended: args.project.starts_ended,
+        stop_grace_ns: args
+            .project
+            .stop_grace
+            .map(|grace| u64::try_from(grace.as_nanos()).unwrap_or(u64::MAX)),
+        generated_secrets: loaded.generated_secrets.iter().cloned().collect(),
+        ..v1::DeployStackRequest::default()
+    }
+}
+
+/// Returns whether a leader before 0.4 would ignore a part of the request, and so deploy something else.
+fn needs_new_leader(request: &v1::DeployStackRequest) -> bool {
+    !request.skipped_services.is_empty() || request.start_ended || request.stop_grace_ns.is_some()
 }
 
 /// Shows the findings of a dry run. A leader before 0.4 reports no losses and does not keep the default backup policy, so
@@ -246,7 +306,13 @@ async fn preview(
     review: &mut Review,
 ) -> Result<()> {
     let mut plan = connection.control().deploy_stack(request.clone()).await;
-    if request.default_backups && plan.as_ref().is_ok_and(|plan| plan.get_ref().review.is_none()) {
+    let is_old = plan.as_ref().is_ok_and(|plan| plan.get_ref().review.is_none());
+    anyhow::ensure!(
+        !(is_old && needs_new_leader(request)),
+        "the managers run an older release, which cannot deploy this way; upgrade them, or on this machine run `shoal dev down` \
+         and `shoal dev up`"
+    );
+    if request.default_backups && is_old {
         let mut spec = StackSpec::try_from(request.spec.take().unwrap_or_default())?;
         let reference = spec.name.clone();
         let deployed = match connection
@@ -328,7 +394,7 @@ pub(super) async fn prepare(
     }
     let unnamed = builds.iter().filter(|it| it.1.always);
     let mut unbuilt = BTreeMap::from_iter(unnamed.map(|(name, it)| (name.clone(), it.image.clone())));
-    let built = build_images(
+    let mut built = build_images(
         connection,
         builds,
         spec,
@@ -347,6 +413,9 @@ pub(super) async fn prepare(
         {
             replace_image(spec, image, &format!("{image}@{digest}"));
         }
+    }
+    for (image, digest) in &args.project.images {
+        built.entry(image.clone()).or_insert_with(|| digest.clone());
     }
     keep_confined_builds(connection, spec, unbuilt).await?;
     pin_to_node(connection, spec, &loaded.never_pulled).await?;

@@ -1,103 +1,197 @@
-//! Finds the stack and the cluster that `shoal up` and `down` act on.
+//! Finds the stack and the cluster that a project's commands act on.
 
 use crate::{
     commands::{Client, service::list_services},
-    compose_files::{ComposeArgs, Project},
-    connect::{Connection, local},
+    compose_files::{ComposeArgs, Project, has_project},
+    connect::Connection,
     failure::hinted,
     output::note_line,
     response::rpc_error,
     view::service::Summary,
 };
-use anyhow::Result;
+use anyhow::{Context, Result};
 use shoal_api::v1;
+use shoal_core::model::{RUN_OF, Service};
 use std::net::SocketAddr;
 
 /// Tells apart local projects whose folders have the same name.
 pub(super) const FOLDER_LABEL: &str = "shoal.project.source";
 
+// The flags that locate a project.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct ProjectArgs {
+    /// Path to a Compose file, like -c
+    #[arg(short, long, value_name = "FILE", conflicts_with = "files")]
+    file: Vec<String>,
+    /// Project name (default: the file's `name`, or else the folder's)
+    #[arg(short, long, value_name = "NAME")]
+    project_name: Option<String>,
+    #[command(flatten)]
+    compose: ComposeArgs,
+}
+
+impl ProjectArgs {
+    pub(super) fn compose(&self) -> ComposeArgs {
+        let mut compose = self.compose.clone();
+        compose.files.extend(self.file.iter().cloned());
+        compose.name.clone_from(&self.project_name);
+        compose
+    }
+}
+
 /// A project, and the cluster that its commands act on.
 pub(super) struct Destination {
-    pub(super) project: Project,
+    pub(super) stack: String,
+    /// Absent if the command line has only named the project.
+    pub(super) project: Option<Project>,
+    pub(super) compose: ComposeArgs,
     pub(super) client: Client,
+    pub(super) connection: Connection,
     /// Whether this is the cluster of `dev up`. A server's own cluster is as valuable as a target.
     pub(super) is_dev: bool,
 }
 
+/// How a command opens its destination.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Opening {
+    /// Whether to name the stack and its files even on the local cluster.
+    pub(super) is_announced: bool,
+    /// Whether the stack of another folder will do.
+    pub(super) force: bool,
+}
+
 impl Destination {
-    /// Only the command line can select another cluster than the local one.
-    pub(super) async fn find(client: &Client, compose: &ComposeArgs, force: bool) -> Result<Self> {
-        let mut client = client.clone();
-        let host = &mut client.host;
-        if host.host.is_some() || host.context.is_some() {
-            return Err(crate::failure::usage(
-                "name the cluster with --to, which also takes a context",
-            ));
+    pub(super) async fn find(client: &Client, args: &ProjectArgs, opening: Opening) -> Result<Self> {
+        let (compose, host) = (args.compose(), &client.host);
+        let has_files = compose.name.is_none()
+            || !compose.files.is_empty()
+            || compose.project_directory.is_some()
+            || has_project();
+        let project = has_files
+            .then(|| Project::find(&compose, host.to.as_deref()))
+            .transpose()?;
+        let cluster = host.for_project(project.as_ref()).await?;
+        project
+            .iter()
+            .try_for_each(|project| host.check_target(project, &cluster))?;
+        let stack = project
+            .as_ref()
+            .map(|project| project.stack.clone())
+            .or(compose.name.clone())
+            .unwrap_or_default();
+        if opening.is_announced || cluster.name.is_some() {
+            let files = project.iter().flat_map(|project| &project.files.options.files);
+            let files = Vec::from_iter(files.filter_map(|file| file.name.rsplit('/').next())).join(", ");
+            let from = if files.is_empty() { "" } else { ", from " };
+            let cluster = cluster.name.as_deref().unwrap_or("the local cluster");
+            note_line(&format!("Stack {stack} on {cluster}{from}{files}"));
         }
-        let project = Project::find(compose, host.to.as_deref())?;
-        host.context.clone_from(&project.context);
-        if host.context.is_none() {
-            host.host = Some(
-                std::path::absolute(local::cluster_socket().await)?
-                    .display()
-                    .to_string(),
-            );
+        let connection = Connection::open(&cluster.host.resolve()?).await?;
+        let destination = Self {
+            is_dev: cluster.host.context.is_none() && is_dev(&connection).await?,
+            client: Client::over(connection.clone()),
+            stack,
+            project,
+            compose,
+            connection,
+        };
+        if destination.is_dev && !opening.force && destination.compose.name.is_none() {
+            destination.check_folder().await?;
         }
-        let files = Vec::from_iter(
-            project
-                .files
-                .options
-                .files
-                .iter()
-                .filter_map(|it| it.name.rsplit('/').next()),
-        );
-        let cluster = project.context.clone();
-        note_line(&format!(
-            "Stack {} on {}, from {}",
-            project.stack,
-            cluster.as_deref().unwrap_or("the local cluster"),
-            files.join(", ")
-        ));
-        let connection = client.connect().await?;
-        let is_dev = cluster.is_none() && {
-            let status = connection
-                .bootstrap()
-                .status(v1::StatusRequest {})
-                .await
-                .map_err(rpc_error)?
-                .into_inner();
-            status
-                .listen_address
-                .parse()
-                .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
-        };
-        let services = if is_dev {
-            services_of(&connection, &project.stack).await?
-        } else {
-            Vec::new()
-        };
+        Ok(destination)
+    }
+
+    pub(super) fn project(&mut self) -> Result<&mut Project> {
+        self.project
+            .as_mut()
+            .context("there is no compose file in this directory or its parents; name one with -f")
+    }
+
+    /// Returns a copy for work on the deployed stack alone.
+    pub(super) fn without_project(&self) -> Self {
+        Self {
+            stack: self.stack.clone(),
+            project: None,
+            compose: self.compose.clone(),
+            client: self.client.clone(),
+            connection: self.connection.clone(),
+            is_dev: self.is_dev,
+        }
+    }
+
+    /// Returns the stack's services, including the jobs of `run`.
+    pub(super) async fn services(&self) -> Result<Vec<Service>> {
+        let services = services_of(&self.connection, &self.stack).await?;
+        Ok(services.into_iter().map(|summary| summary.service).collect())
+    }
+
+    /// Returns the deployed services among the named ones. Without names, those of the active profiles are meant.
+    pub(super) async fn select(&mut self, names: &[String]) -> Result<Vec<Service>> {
+        let mut services = self.services().await?;
+        let loaded = self.project.as_mut().and_then(Project::peek);
+        let active = loaded.as_ref().and_then(|loaded| loaded.stack.as_ref());
+        let is_active = |name: &str| active.is_none_or(|stack| stack.services.contains_key(name));
+        for name in names {
+            let is_known = (active.is_some() && is_active(name))
+                || loaded
+                    .iter()
+                    .any(|loaded| loaded.inactive_services.contains(name))
+                || services
+                    .iter()
+                    .any(|service| self.short_name(&service.spec.name) == name);
+            anyhow::ensure!(is_known, "no such service: {name}");
+        }
+        services.retain(|service| {
+            let name = self.short_name(&service.spec.name);
+            let is_chosen = if names.is_empty() {
+                is_active(name)
+            } else {
+                names.iter().any(|named| named == name)
+            };
+            is_chosen && !service.spec.labels.contains_key(RUN_OF)
+        });
+        Ok(services)
+    }
+
+    /// Returns the service's name in the compose file.
+    pub(super) fn short_name<'a>(&self, name: &'a str) -> &'a str {
+        name.strip_prefix(&format!("{}_", self.stack)).unwrap_or(name)
+    }
+
+    async fn check_folder(&self) -> Result<()> {
+        let (services, own) = (self.services().await?, self.project.as_ref());
         let mut folders = services
             .iter()
-            .filter_map(|it| it.service.spec.labels.get(FOLDER_LABEL));
-        if let Some(other) = folders.find(|it| !force && **it != project.files.options.project_dir) {
-            return Err(hinted(
-                format!("the stack {} belongs to the project in {other}", project.stack),
-                "Give this project a `name`, or pass --force if it is the same one.",
-            ));
+            .filter_map(|service| service.spec.labels.get(FOLDER_LABEL));
+        match folders.find(|folder| own.is_some_and(|own| **folder != own.files.options.project_dir)) {
+            Some(other) => Err(hinted(
+                format!("the stack {} belongs to the project in {other}", self.stack),
+                format!(
+                    "Give this project a `name`. If it is the same one, pass `-p {}`, or --force to `up` and `down`.",
+                    self.stack
+                ),
+            )),
+            None => Ok(()),
         }
-        Ok(Self {
-            project,
-            client: Client::over(connection),
-            is_dev,
-        })
     }
 }
 
 /// Returns the services of a stack that may not exist.
-pub(super) async fn services_of(connection: &Connection, stack: &str) -> Result<Vec<Summary>> {
+pub(crate) async fn services_of(connection: &Connection, stack: &str) -> Result<Vec<Summary>> {
     Ok(list_services(connection, String::new())
         .await?
         .into_iter()
         .filter(|it| it.stack == stack)
         .collect())
+}
+
+async fn is_dev(connection: &Connection) -> Result<bool> {
+    if connection.is_remote() {
+        return Ok(false);
+    }
+    let status = connection.bootstrap().status(v1::StatusRequest {}).await;
+    let address = status.map_err(rpc_error)?.into_inner().listen_address;
+    Ok(address
+        .parse()
+        .is_ok_and(|address: SocketAddr| address.ip().is_loopback()))
 }

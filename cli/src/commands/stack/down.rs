@@ -1,9 +1,13 @@
-//! `shoal down`: removes the stack of the project in the current folder, and waits for its containers.
+//! `shoal down` and `shoal compose down`: remove a project's stack or some of its services, and wait for the containers.
 
-use super::{Client, destination::Destination};
+use super::{
+    Client,
+    compose::lifecycle,
+    destination::{Destination, Opening, ProjectArgs},
+    up::Conventions,
+};
 use crate::{
-    commands::node::list_nodes,
-    compose_files::ComposeArgs,
+    commands::{node::list_nodes, request_id},
     failure::{Exit, Failures},
     output::note_line,
     response::rpc_error,
@@ -11,38 +15,197 @@ use crate::{
 };
 use anyhow::{Context, Result, ensure};
 use shoal_api::v1;
+use shoal_compose::Loaded;
+use shoal_core::model::{MountSource, RUN_OF, Service, kept_files};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DownArgs {
     #[command(flatten)]
-    compose: ComposeArgs,
-    /// Also remove the volumes that the file declares, except external ones
-    #[arg(short, long)]
+    project: ProjectArgs,
+    #[command(flatten)]
+    options: DownOptions,
+}
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct DownOptions {
+    /// Also remove the anonymous volumes, the generated secrets, and the volumes that the file declares, except external ones
+    #[arg(short, long, alias = "volume")]
     volumes: bool,
+    /// Also remove services that are not in the Compose file, which `shoal down` always does
+    #[arg(long)]
+    remove_orphans: bool,
+    /// Also remove the node's images: those that the file builds and does not name, or all of its images
+    #[arg(long, value_name = "WHICH", value_parser = ["local", "all"])]
+    rmi: Option<String>,
+    /// Seconds that a container gets to stop (default: its `stop_grace_period`)
+    #[arg(short, long, value_name = "SECONDS")]
+    timeout: Option<u64>,
     /// Do not ask before removing volumes from servers, or another folder's stack
     #[arg(long)]
     force: bool,
+    /// Services to remove, with those that depend on them (default: all)
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+    #[arg(skip)]
+    pub(super) conventions: Conventions,
 }
 
 pub(crate) async fn run(client: &Client, args: DownArgs) -> Result<()> {
-    let Destination {
-        mut project,
-        client,
-        is_dev,
-    } = Destination::find(client, &args.compose, args.force).await?;
-    let connection = client.connect().await?;
+    run_with(client, &args.project, &args.options).await
+}
+
+pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &DownOptions) -> Result<()> {
+    let opening = Opening {
+        is_announced: true,
+        force: options.force,
+    };
+    let mut destination = Destination::find(client, project, opening).await?;
     ensure!(
-        !args.volumes || !connection.is_confined().await,
+        !options.volumes || !destination.connection.is_confined().await,
         "only administrators may remove volumes: omit --volumes"
     );
-    let mut volumes = if args.volumes {
-        project.files.load()?.own_volumes
-    } else {
-        BTreeSet::new()
+    let needs_files = options.volumes || options.rmi.is_some();
+    let loaded = needs_files
+        .then(|| destination.project()?.files.load())
+        .transpose()?
+        .unwrap_or_default();
+    let (removed, kept) = choose(&mut destination, options).await?;
+    let volumes = match options.volumes {
+        true => confirmed_volumes(&mut destination, &loaded, &kept, options.force)?,
+        false => BTreeSet::new(),
     };
-    let shared = project.volumes_elsewhere();
-    for name in volumes.extract_if(.., |it| !is_dev && shared.contains(it)) {
+    if options.timeout.is_some() || !kept.is_empty() {
+        lifecycle::stop_in_order(&destination, &removed, options.timeout).await?;
+    }
+    if kept.is_empty() {
+        remove_stack(&destination).await?;
+    } else {
+        lifecycle::remove(&destination, &removed).await?;
+        let names = Vec::from_iter(
+            kept.iter()
+                .map(|service| destination.short_name(&service.spec.name)),
+        )
+        .join(", ");
+        note_line(&format!("Keeping {names}; `shoal down` removes the whole stack"));
+    }
+    let mut failures = Failures::default();
+    if options.volumes {
+        // A password is of no use without its database, but the database is lost without the password.
+        if failures
+            .record(remove_volumes(&destination, &volumes, &removed).await)
+            .is_some()
+            && volumes == loaded.own_volumes
+            && kept.is_empty()
+        {
+            failures.record(remove_secrets(&destination, &loaded.generated_secrets).await);
+        }
+    }
+    if let Some(which) = &options.rmi {
+        failures.record(remove_images(&destination, &loaded, &removed, which == "all").await);
+    }
+    failures.finish()
+}
+
+/// Removes these volumes and the anonymous ones of these services, from all nodes.
+pub(super) async fn remove_volumes(
+    destination: &Destination,
+    names: &BTreeSet<String>,
+    services: &[Service],
+) -> Result<()> {
+    let is_doomed = |name: &String| {
+        names.contains(name)
+            || kept_files::service_of_volume(name)
+                .is_some_and(|id| services.iter().any(|service| service.id == id))
+    };
+    let mut failures = Failures::default();
+    for node in list_nodes(&destination.connection).await? {
+        let id = node.node.id.as_str();
+        let removal = async {
+            let list = destination
+                .connection
+                .clone()
+                .for_node(id)?
+                .local()
+                .volume_list(v1::VolumeListRequest {})
+                .await;
+            for volume in list
+                .map_err(rpc_error)?
+                .into_inner()
+                .volumes
+                .iter()
+                .filter(|volume| is_doomed(&volume.name))
+            {
+                crate::commands::volume::remove_on(&destination.client, id, &volume.name).await?;
+            }
+            anyhow::Ok(())
+        };
+        failures.record(removal.await.with_context(|| format!("node {}", node.hostname())));
+    }
+    failures.finish()
+}
+
+/// Returns the services to remove, and those that stay.
+async fn choose(
+    destination: &mut Destination,
+    options: &DownOptions,
+) -> Result<(Vec<Service>, Vec<Service>)> {
+    let all = destination.services().await?;
+    if options.services.is_empty() && options.conventions == Conventions::Shoal {
+        return Ok((all, Vec::new()));
+    }
+    let chosen = destination.select(&options.services).await?;
+    let mut names = BTreeSet::from_iter(chosen.into_iter().map(|service| service.spec.name));
+    let needs = |service: &Service, names: &BTreeSet<String>| {
+        service
+            .spec
+            .depends_on
+            .iter()
+            .any(|other| names.contains(&other.service))
+    };
+    while let Some(dependent) = all.iter().find(|service| {
+        !options.services.is_empty() && !names.contains(&service.spec.name) && needs(service, &names)
+    }) {
+        names.insert(dependent.spec.name.clone());
+    }
+    let loaded = destination.project.as_mut().and_then(|project| project.peek());
+    let is_orphan = |service: &Service| {
+        let name = destination.short_name(&service.spec.name);
+        loaded.iter().all(|loaded| {
+            !loaded.inactive_services.contains(name)
+                && loaded
+                    .stack
+                    .iter()
+                    .all(|stack| !stack.services.contains_key(name))
+        })
+    };
+    let removes_orphans = options.remove_orphans || loaded.iter().any(|loaded| loaded.remove_orphans);
+    Ok(all
+        .into_iter()
+        .partition(|service| match service.spec.labels.get(RUN_OF) {
+            Some(origin) => options.services.is_empty() || names.contains(origin),
+            None => names.contains(&service.spec.name) || (removes_orphans && is_orphan(service)),
+        }))
+}
+
+/// Returns the declared volumes that no remaining service mounts, after asking where that is needed.
+fn confirmed_volumes(
+    destination: &mut Destination,
+    loaded: &Loaded,
+    kept: &[Service],
+    force: bool,
+) -> Result<BTreeSet<String>> {
+    let (mut volumes, is_dev) = (loaded.own_volumes.clone(), destination.is_dev);
+    for mount in kept
+        .iter()
+        .flat_map(|service| &service.spec.task.container.mounts)
+    {
+        if let MountSource::Volume { name: Some(name), .. } = &mount.source {
+            volumes.remove(name);
+        }
+    }
+    let shared = destination.project()?.volumes_elsewhere();
+    for name in volumes.extract_if(.., |name| !is_dev && shared.contains(name)) {
         note_line(&format!(
             "Keeping volume {name}, which other targets may share; `shoal volume rm` removes it"
         ));
@@ -52,59 +215,89 @@ pub(crate) async fn run(client: &Client, args: DownArgs) -> Result<()> {
         !names.contains("{{"),
         "a volume's name is a template: omit --volumes, and use `shoal volume rm`"
     );
-    if !confirm_or_require_force(
-        args.force || is_dev || volumes.is_empty(),
+    match confirm_or_require_force(
+        force || is_dev || volumes.is_empty(),
         &format!("the data in {names}"),
     )? {
-        return Err(Exit(1).into());
+        true => Ok(volumes),
+        false => Err(Exit(1).into()),
     }
-    let name = match connection
-        .control()
-        .get_stack(v1::GetStackRequest {
-            reference: project.stack.clone(),
-        })
-        .await
-    {
+}
+
+pub(super) async fn remove_stack(destination: &Destination) -> Result<()> {
+    let request = v1::GetStackRequest {
+        reference: destination.stack.clone(),
+    };
+    let name = match destination.connection.control().get_stack(request).await {
         Err(status) if status.code() == tonic::Code::NotFound => None,
         result => result
             .map_err(rpc_error)?
             .into_inner()
             .stack
-            .and_then(|it| Some(it.spec?.name)),
+            .and_then(|stack| Some(stack.spec?.name)),
     };
     // The name could also be the start of another stack's ID.
-    match name.filter(|it| *it == project.stack) {
-        Some(name) => super::rm::remove_and_wait(&client, &name).await?,
+    match name.filter(|name| *name == destination.stack) {
+        Some(name) => super::rm::remove_and_wait(&destination.client, &name).await?,
         None => note_line("The stack is not deployed."),
     }
-    let mut failures = Failures::default();
-    for node in if volumes.is_empty() {
-        Vec::new()
-    } else {
-        list_nodes(&connection).await?
-    } {
-        let result = remove_volumes(&client, node.node.id.as_str(), &volumes).await;
-        failures.record(result.with_context(|| format!("node {}", node.hostname())));
-    }
-    failures.finish()
+    Ok(())
 }
 
-async fn remove_volumes(client: &Client, node: &str, names: &BTreeSet<String>) -> Result<()> {
-    let list = client
-        .connect()
-        .await?
-        .for_node(node)?
-        .local()
-        .volume_list(v1::VolumeListRequest {})
-        .await;
-    for volume in list
-        .map_err(rpc_error)?
-        .into_inner()
-        .volumes
-        .iter()
-        .filter(|it| names.contains(&it.name))
-    {
-        crate::commands::volume::remove_on(client, node, &volume.name).await?;
+async fn remove_secrets(destination: &Destination, names: &BTreeSet<String>) -> Result<()> {
+    for name in names {
+        // The backups of a server's volumes still need the password, and other stacks may use one with a fixed name.
+        if !destination.is_dev || !name.starts_with(&format!("{}_", destination.stack)) {
+            note_line(&format!(
+                "Keeping the generated secret {name}; `shoal secret rm` removes it"
+            ));
+            continue;
+        }
+        let request = v1::RemovePayloadRequest {
+            kind: v1::PayloadKind::Secret.into(),
+            reference: name.clone(),
+            request_id: request_id(),
+        };
+        ignore_missing(destination.connection.payloads().remove_payload(request).await)?;
     }
     Ok(())
+}
+
+async fn remove_images(
+    destination: &Destination,
+    loaded: &Loaded,
+    removed: &[Service],
+    all: bool,
+) -> Result<()> {
+    let is_whole = destination.services().await?.is_empty();
+    let is_removed = |name: &str| {
+        is_whole
+            || removed
+                .iter()
+                .any(|service| destination.short_name(&service.spec.name) == name)
+    };
+    let is_unnamed = |name: &str| {
+        loaded
+            .builds
+            .get(name)
+            .is_some_and(|build| build.always && !loaded.pull_policies.contains_key(name))
+    };
+    let services = loaded.stack.iter().flat_map(|stack| &stack.services);
+    let chosen = services.filter(|(name, _)| is_removed(name) && (all || is_unnamed(name)));
+    for image in BTreeSet::from_iter(chosen.map(|(_, service)| &service.task.container.image)) {
+        note_line(&format!("Removing image {image}"));
+        let request = v1::ImageRemoveRequest {
+            reference: image.clone(),
+            ..v1::ImageRemoveRequest::default()
+        };
+        ignore_missing(destination.connection.local().image_remove(request).await)?;
+    }
+    Ok(())
+}
+
+fn ignore_missing<T>(result: Result<T, tonic::Status>) -> Result<()> {
+    match result {
+        Err(status) if status.code() != tonic::Code::NotFound => Err(rpc_error(status)),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }

@@ -6,7 +6,7 @@ use super::Client;
 use crate::{
     commands::now,
     complete::{Names, names},
-    output::{Column, ListArgs, Listing, print},
+    output::{Column, ListArgs, Listing, note_line, print},
     response::rpc_error,
     units::ago,
 };
@@ -51,5 +51,12 @@ pub(crate) async fn run(client: &Client, args: HistoryArgs) -> Result<()> {
             revision.changes.join(", ").into(),
         ]);
     }
-    print(&listing.render(&args.list)?)
+    print(&listing.render(&args.list)?)?;
+    if let Some(current) = history.revisions.last().filter(|revision| revision.failed) {
+        note_line(&format!(
+            "The current revision {} has failed; `shoal service history` shows what each service runs.",
+            current.number
+        ));
+    }
+    Ok(())
 }

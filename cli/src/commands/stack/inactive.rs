@@ -1,12 +1,16 @@
-//! Builds a service of the current project whose profile is not deployed, for `service run`.
+//! Builds a service of the current project that need not be deployed, for `service run` and `compose run`.
 
 use super::{
     Client,
     build::BuildMemory,
     deploy::{self, DeployArgs},
 };
-use crate::compose_files::{ComposeArgs, Project, has_project};
+use crate::{
+    compose_files::{ComposeArgs, Project, has_project},
+    connect::Connection,
+};
 use anyhow::{Context, Result};
+use shoal_compose::Loaded;
 use shoal_core::model::{PayloadKind, StackSpec};
 
 /// Returns the project, reduced to the service and the objects that it uses, or `None` if no such service has a profile.
@@ -15,10 +19,7 @@ pub(crate) async fn prepare(client: &Client, name: &str) -> Result<Option<StackS
         return Ok(None);
     }
     let Project {
-        mut files,
-        stack,
-        context,
-        ..
+        mut files, context, ..
     } = Project::find(&ComposeArgs::default(), client.host.to.as_deref())?;
     if !files.activate(&[name]) {
         return Ok(None);
@@ -36,15 +37,29 @@ pub(crate) async fn prepare(client: &Client, name: &str) -> Result<Option<StackS
         memory,
         ..DeployArgs::new(ComposeArgs::default())
     };
-    let (connection, mut loaded, mut spec) = deploy::load(client, &args, &mut files).await?;
+    let (connection, loaded, spec) = deploy::load(client, &args, &mut files).await?;
+    reduce(&connection, &args, loaded, spec, name).await.map(Some)
+}
+
+/// Builds the service's image and uploads its files. Returns the stack with only that service and the objects that it uses.
+pub(super) async fn reduce(
+    connection: &Connection,
+    args: &DeployArgs,
+    mut loaded: Loaded,
+    mut spec: StackSpec,
+    name: &str,
+) -> Result<StackSpec> {
+    let stack = spec.name.clone();
     let image = spec.services.get(name).map(|it| &it.task.container.image);
     loaded.builds.retain(|_, it| Some(&it.image) == image);
     // The other services decide which of the shared folders are data.
-    for (image, digest) in deploy::prepare(&connection, &args, &mut loaded, &mut spec)
+    for (image, digest) in deploy::prepare(connection, args, &mut loaded, &mut spec)
         .await?
         .built
     {
-        super::build::replace_image(&mut spec, &image, &format!("{image}@{digest}"));
+        if !image.contains('@') {
+            super::build::replace_image(&mut spec, &image, &format!("{image}@{digest}"));
+        }
     }
     let mut service = spec.services.remove(name).context("the service is not active")?;
     let container = &mut service.task.container;
@@ -74,5 +89,5 @@ pub(crate) async fn prepare(client: &Client, name: &str) -> Result<Option<StackS
     spec.networks
         .retain(|name, _| service.task.networks.iter().any(|it| it.network == *name));
     spec.services = [(name.to_owned(), service)].into();
-    Ok(Some(spec))
+    Ok(spec)
 }

@@ -1,58 +1,115 @@
-//! `shoal up`: builds and deploys the project in the current folder, with Compose's conventions, and prints its URLs.
+//! `shoal up` and `shoal compose up`: build and deploy a project, and follow its containers.
+//!
+//! The two differ only in their [`Conventions`].
+
+pub(super) mod deployment;
+pub(super) mod images;
+mod urls;
 
 use super::{
     Client,
-    build::BuildMemory,
-    deploy::{self, DeployArgs},
-    destination::{Destination, FOLDER_LABEL, services_of},
-    review::OnLoss,
-    watch::Watcher,
+    compose::{
+        containers::{ProjectState, watch_until},
+        lifecycle, logs,
+        startup::{self, Goal},
+    },
+    destination::{Destination, Opening, ProjectArgs},
+    watch::{Watcher, tolerate},
 };
 use crate::{
-    commands::service::{WaitArgs, force_update},
-    commands::{
-        now,
-        service::{get_service, list_services},
-    },
-    compose_files::{ComposeArgs, Project},
-    connect::Connection,
-    output::{note_line, one_line, print},
-    progress::Omissions,
-    response::rpc_error,
+    commands::{now, service::parse_scale},
+    failure::Exit,
+    output::note_line,
     signals::wait_for_signal,
-    units::rfc3339,
 };
 use anyhow::{Result, ensure};
+use deployment::Deployment;
 use shoal_api::v1;
-use shoal_compose::{Loaded, WatchAction};
-use shoal_core::model::{HttpRoute, Protocol, RestartCondition, RoutingSettings, StackSpec};
-use std::net::SocketAddr;
+use shoal_core::model::{Service, WallTime};
+use std::{collections::BTreeSet, time::Duration};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct UpArgs {
     #[command(flatten)]
-    compose: ComposeArgs,
+    project: ProjectArgs,
+    #[command(flatten)]
+    options: UpOptions,
+}
+
+/// The defaults of a command on the local cluster. On servers, both have those of Shoal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Conventions {
+    /// Every image is built, the command fails unless the services keep running, and Ctrl-C leaves them running.
+    #[default]
+    Shoal,
+    /// Missing images are built, the command succeeds once the containers have started, and Ctrl-C stops them.
+    Compose,
+}
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct UpOptions {
     /// Do not follow the logs of the local cluster
     #[arg(short, long)]
-    detach: bool,
+    pub(super) detach: bool,
+    /// Wait until the services are running and healthy; implies --detach
+    #[arg(long)]
+    wait: bool,
+    /// Seconds after which --wait fails
+    #[arg(long, value_name = "SECONDS")]
+    wait_timeout: Option<u64>,
     /// Copy changed files into the local containers, or rebuild them, as `develop.watch` specifies
-    #[arg(short, long, conflicts_with_all = ["detach", "plan", "no_build"])]
-    watch: bool,
+    #[arg(short, long, conflicts_with_all = ["detach", "wait", "plan", "no_build", "ends"])]
+    pub(super) watch: bool,
+    /// Stop all services once a container has exited, and exit with its code
+    #[arg(long, group = "ends", conflicts_with_all = ["detach", "wait", "abort_on_container_failure"])]
+    abort_on_container_exit: bool,
+    /// Stop all services once a container has failed, and exit with its code
+    #[arg(long, group = "ends", conflicts_with_all = ["detach", "wait"])]
+    abort_on_container_failure: bool,
+    /// Exit with the code of this service; implies --abort-on-container-exit
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["detach", "wait", "watch"])]
+    exit_code_from: Option<String>,
     /// Memory limit of a build step (default on servers: half of the node's memory)
     #[arg(long, value_name = "SIZE", value_parser = crate::commands::build::parse_size)]
     build_memory: Option<u64>,
     /// Build the images and show the changes, without applying them
-    #[arg(long)]
-    plan: bool,
-    /// Remove services that are not in the Compose file, or in no active profile
+    #[arg(long, visible_alias = "dry-run")]
+    pub(super) plan: bool,
+    /// Remove services that are not in the Compose file; `shoal up` also removes those of inactive profiles
     #[arg(long, visible_alias = "remove-orphans")]
-    prune: bool,
-    /// Build the images, which is the default
+    pub(super) prune: bool,
+    /// Build all images, which is the default except for `compose up` on the local cluster
     #[arg(long, conflicts_with = "no_build")]
-    build: bool,
+    pub(super) build: bool,
     /// Build no image, and use the existing ones
     #[arg(long)]
     no_build: bool,
+    /// When to pull images, in place of `pull_policy`
+    #[arg(long, value_name = "POLICY")]
+    pub(super) pull: Option<images::Pull>,
+    /// Do not start the dependencies of the named services, or wait for them
+    #[arg(long)]
+    pub(super) no_deps: bool,
+    /// Replace the containers of the named services, even if nothing has changed
+    #[arg(long)]
+    force_recreate: bool,
+    /// Replace the containers of their dependencies
+    #[arg(long)]
+    always_recreate_deps: bool,
+    /// Start the services that exist as they are, even if the file has changed
+    #[arg(long, conflicts_with_all = ["force_recreate", "always_recreate_deps", "renew_anon_volumes"])]
+    no_recreate: bool,
+    /// Replace the containers, and give them new anonymous volumes
+    #[arg(short = 'V', long)]
+    renew_anon_volumes: bool,
+    /// Number of replicas of a service, in place of the file's
+    #[arg(long, value_name = "SERVICE=NUMBER", value_parser = parse_scale)]
+    pub(super) scale: Vec<v1::Scale>,
+    /// Seconds that a container gets to stop (default: its `stop_grace_period`)
+    #[arg(short, long, value_name = "SECONDS")]
+    timeout: Option<u64>,
+    #[command(flatten)]
+    pub(super) output: logs::AttachArgs,
     /// Send registry credentials to the cluster, so that nodes can pull the images
     #[arg(long)]
     with_registry_auth: bool,
@@ -63,206 +120,222 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     ship_files: bool,
     /// Do not ask before a loss of data, backups or routes, or before replacing another folder's stack
-    #[arg(long)]
+    #[arg(long, short_alias = 'y', alias = "yes")]
     force: bool,
+    /// Services to start, with their dependencies (default: all)
+    #[arg(value_name = "SERVICE")]
+    pub(super) services: Vec<String>,
+    #[arg(skip)]
+    pub(super) conventions: Conventions,
+    /// Whether another command needs the services, and waits for them by itself.
+    #[arg(skip)]
+    pub(super) is_preparation: bool,
+    #[arg(skip = now())]
+    pub(super) started_at: WallTime,
 }
 
-/// Makes the next `up` replace the containers into which `--watch` has copied files.
-const WATCH_LABEL: &str = "shoal.watched-since";
+impl UpOptions {
+    /// Returns the options of `compose up` for these services, without flags.
+    pub(super) fn of_services(services: Vec<String>) -> Self {
+        Self {
+            services,
+            conventions: Conventions::Compose,
+            started_at: now(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the command follows the containers as Compose does, instead of waiting for a rollout to converge.
+    fn follows_containers(&self, is_dev: bool) -> bool {
+        let has_limit = self.wait_timeout.is_some();
+        (is_dev && self.conventions == Conventions::Compose)
+            || self.watch
+            || self.aborts()
+            || self.is_preparation
+            || has_limit
+    }
+
+    fn aborts(&self) -> bool {
+        self.abort_on_container_exit || self.abort_on_container_failure || self.exit_code_from.is_some()
+    }
+}
 
 pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
-    let mut destination = Destination::find(client, &args.compose, args.force).await?;
-    ensure!(
-        !args.watch || destination.is_dev,
-        "--watch changes running containers, so it works only on the cluster of `shoal dev up`"
-    );
-    let started_at = now();
-    let (start, client, stack) = (
-        rfc3339(started_at),
-        destination.client.clone(),
-        destination.project.stack.clone(),
-    );
-    destination.project.files.options.watch = args.watch;
-    // It starts first, so that it sees the edits during the build.
-    let watcher = args
-        .watch
-        .then(|| Watcher::new(&destination.project.files.load()?, &stack))
-        .transpose()?;
-    deploy(&mut destination, &args, &start).await?;
-    if args.plan {
+    run_with(client, &args.project, args.options).await
+}
+
+pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: UpOptions) -> Result<()> {
+    let opening = Opening {
+        is_announced: true,
+        force: options.force,
+    };
+    let mut destination = Destination::find(client, project, opening).await?;
+    if options.watch {
+        return Box::pin(watch(destination, options)).await;
+    }
+    let services = deploy(&mut destination, &options).await?;
+    if options.plan {
         return Ok(());
     }
-    print_urls(&client.connect().await?, &stack, destination.is_dev).await?;
-    if args.detach || !destination.is_dev {
+    let is_dev = destination.is_dev;
+    if options.aborts()
+        || (is_dev && options.conventions == Conventions::Compose && !options.detach && !options.wait)
+    {
+        return Box::pin(attach(&destination, &services, &options)).await;
+    }
+    if options.follows_containers(is_dev) {
+        let limit = options
+            .wait_timeout
+            .filter(|seconds| *seconds > 0)
+            .map(Duration::from_secs);
+        let goal = if options.wait || !is_dev {
+            Goal::Healthy(limit)
+        } else {
+            Goal::Started
+        };
+        startup::wait(&destination, &services, goal).await?;
+    }
+    if options.conventions == Conventions::Shoal || !is_dev {
+        urls::print_urls(&destination.connection, &destination.stack, is_dev).await?;
+    }
+    if options.detach || options.wait || !is_dev {
         return Ok(());
     }
     note_line("Following the logs. Ctrl-C leaves the stack running, and `shoal down` removes it.");
-    let logs = crate::commands::logs::stack::follow_since(&client, &stack, started_at);
-    let Some(watcher) = watcher else {
-        return logs.await;
+    logs::follow(&destination, &options, std::future::pending::<Result<()>>()).await
+}
+
+/// Deploys the selected services, and returns them.
+pub(super) async fn deploy(destination: &mut Destination, options: &UpOptions) -> Result<Vec<Service>> {
+    let deployment = Deployment::read(destination, options).await?;
+    let selected = deployment.selected.clone();
+    if let Some(name) = &options.exit_code_from {
+        ensure!(
+            selected.contains(name),
+            "--exit-code-from: no such service: {name}"
+        );
+    }
+    Box::pin(deployment.apply(destination, options)).await?;
+    services_named(destination, &selected).await
+}
+
+/// Returns the deployed services that have these names in the compose file.
+pub(super) async fn services_named(
+    destination: &Destination,
+    names: &BTreeSet<String>,
+) -> Result<Vec<Service>> {
+    let mut services = destination.services().await?;
+    services.retain(|service| names.contains(destination.short_name(&service.spec.name)));
+    Ok(services)
+}
+
+/// Prints the logs until the containers have exited, or until a signal or an exit stops them.
+async fn attach(destination: &Destination, services: &[Service], options: &UpOptions) -> Result<()> {
+    let (connection, timeout) = (&destination.connection, options.timeout);
+    let ended = async {
+        startup::wait(destination, services, Goal::Started).await?;
+        watch_until(connection, services, |state| Ok(exit_code(state, options))).await
+    };
+    let work = async {
+        let code = tokio::select! {
+            code = ended => code?,
+            // A signal on a developer's machine must not stop a server's services.
+            exit = wait_for_signal() => {
+                let exit = exit?;
+                if destination.is_dev {
+                    note_line("Stopping. Press Ctrl-C again to kill the containers.");
+                    tokio::select! {
+                        stopped = lifecycle::stop_in_order(destination, services, timeout) => stopped?,
+                        _ = wait_for_signal() => lifecycle::stop_in_order(destination, services, Some(0)).await?,
+                    }
+                }
+                return Err(exit.into());
+            }
+        };
+        if !options.aborts() {
+            return Ok(());
+        }
+        lifecycle::stop_in_order(destination, services, timeout).await?;
+        let state = ProjectState::read(destination).await?;
+        let named = services.iter().find(|service| {
+            Some(destination.short_name(&service.spec.name)) == options.exit_code_from.as_deref()
+        });
+        let code = named.map_or(code, |service| {
+            let mut codes = state
+                .containers(&service.id)
+                .into_iter()
+                .map(|container| container.exit_code().unwrap_or(1));
+            codes.next().unwrap_or(1)
+        });
+        Exit::check(code)
+    };
+    logs::follow(destination, options, work).await
+}
+
+/// Returns an exit code once the command has to end: that of the container which aborts it, or 0 if all have exited.
+fn exit_code(state: &ProjectState, options: &UpOptions) -> Option<i32> {
+    // The end of a migration is what lets the other services start.
+    let servers = state.services().filter(|service| {
+        !state.is_awaited(service)
+            || options
+                .exit_code_from
+                .as_ref()
+                .is_some_and(|name| service.spec.name.ends_with(&format!("_{name}")))
+    });
+    let mut exits = servers.flat_map(|service| state.exits_since(&service.id, options.started_at));
+    let first = exits.find(|code| options.aborts() && (*code != 0 || !options.abort_on_container_failure));
+    first.or(state
+        .services()
+        .all(|service| state.has_finished(service))
+        .then_some(0))
+}
+
+async fn watch(mut destination: Destination, options: UpOptions) -> Result<()> {
+    ensure!(
+        destination.is_dev,
+        "--watch changes running containers, so it works only on the cluster of `shoal dev up`"
+    );
+    let stack = destination.stack.clone();
+    let files = &mut destination.project()?.files;
+    files.options.watch = true;
+    files.activate(&Vec::from_iter(options.services.iter().map(String::as_str)));
+    // It starts first, so that it sees the edits during the build.
+    let watcher = Watcher::new(&files.load()?, &stack, &options.services)?;
+    let options = UpOptions {
+        build: true,
+        ..options
+    };
+    let observer = destination.without_project();
+    let work = async {
+        let started = async {
+            let services = deploy(&mut destination, &options).await?;
+            startup::wait(&destination, &services, Goal::Started).await?;
+            urls::print_urls(&destination.connection, &stack, true).await
+        };
+        let mut is_complete = tolerate(started.await)?;
+        note_line("Watching for changes. Ctrl-C leaves the stack running, and `shoal down` removes it.");
+        let rebuild = async |names: Vec<String>| {
+            // Until the project has started once, any change may be the correction that it needs.
+            let options = match is_complete {
+                true => UpOptions {
+                    services: names,
+                    no_deps: true,
+                    force_recreate: false,
+                    renew_anon_volumes: false,
+                    no_recreate: false,
+                    ..options.clone()
+                },
+                false => options.clone(),
+            };
+            let services = deploy(&mut destination, &options).await?;
+            startup::wait(&destination, &services, Goal::Started).await?;
+            is_complete = true;
+            Ok(())
+        };
+        watcher.run(&observer, rebuild).await
     };
     tokio::select! {
         exit = wait_for_signal() => Err(exit?.into()),
-        result = logs => result,
-        result = Box::pin(watcher.run(&client, async || deploy(&mut destination, &args, &start).await)) => result,
+        result = Box::pin(logs::follow(&observer, &options, work)) => result,
     }
-}
-
-async fn deploy(destination: &mut Destination, args: &UpArgs, start: &str) -> Result<()> {
-    let (project, client, is_dev) = (&mut destination.project, &destination.client, destination.is_dev);
-    let mut deploy = DeployArgs {
-        on_loss: match (args.force, is_dev) {
-            (true, _) => OnLoss::Accept,
-            (false, true) => OnLoss::Warn,
-            (false, false) => OnLoss::Ask,
-        },
-        default_backups: !is_dev,
-        host_paths: args.host_paths,
-        prune: args.prune,
-        build: args.build || !args.no_build,
-        no_build: args.no_build,
-        plan: args.plan,
-        ship_files: args.ship_files,
-        with_registry_auth: args.with_registry_auth,
-        memory: BuildMemory {
-            bytes: args.build_memory,
-            is_limited: !is_dev,
-        },
-        ..DeployArgs::new(args.compose.clone())
-    };
-    let (connection, loaded, mut spec) = deploy::load(client, &deploy, &mut project.files).await?;
-    for name in &args.compose.profiles {
-        ensure!(
-            name == "*" || loaded.profiles.values().any(|it| it.contains(name)),
-            "no service has the profile {name:?}"
-        );
-    }
-    let mut exited = Vec::new();
-    if is_dev {
-        exited = services_of(&connection, &project.stack).await?;
-        exited.retain(|it| it.completed > 0 && it.running == 0 && !it.service.spec.mode.is_job());
-        exited.retain(|it| {
-            spec.services
-                .keys()
-                .any(|name| format!("{}_{name}", spec.name) == it.service.spec.name)
-        });
-        adapt_for_development(&mut spec, &loaded, start);
-    } else {
-        deploy.omissions = shared_parts(project, &loaded);
-        deploy.omissions.0.extend(skipped_override(project));
-    }
-    deploy::apply(connection.clone(), deploy, loaded, spec).await?;
-    if args.plan {
-        return Ok(());
-    }
-    for service in exited.iter().map(|it| &it.service) {
-        if get_service(&connection, service.id.as_str()).await?.revision == service.revision {
-            force_update(client, &service.spec.name, WaitArgs::default()).await?;
-        }
-    }
-    Ok(())
-}
-
-fn adapt_for_development(spec: &mut StackSpec, loaded: &Loaded, start: &str) {
-    for (name, service) in &mut spec.services {
-        service
-            .labels
-            .insert(FOLDER_LABEL.to_owned(), loaded.project_dir.clone());
-        if loaded
-            .watch
-            .iter()
-            .any(|it| it.service == *name && it.action == WatchAction::Sync)
-        {
-            service
-                .task
-                .container
-                .labels
-                .insert(WATCH_LABEL.to_owned(), start.to_owned());
-        }
-        if !loaded.with_restart.contains(name) && !service.mode.is_job() {
-            service.task.restart.condition = RestartCondition::None;
-        }
-    }
-}
-
-/// Returns a warning about an override file that the target leaves out. A target with further files of its own gets a note.
-fn skipped_override(project: &Project) -> Option<String> {
-    let file = project.skipped_override.as_ref()?;
-    if project.files.options.files.len() > 1 {
-        note_line(&format!("shoal: note: {file} is not among the target's files"));
-        return None;
-    }
-    Some(format!(
-        "{file} is left out, since such files are usually for development; add it to the target's `files` to apply it, or name \
-         the files with -c"
-    ))
-}
-
-/// Describes what a target shares with others, although it is meant to be separate.
-fn shared_parts(project: &Project, loaded: &Loaded) -> Omissions {
-    let leak = "a service reads .env through env_file, although the target has its own variables; override env_file in the target's file";
-    let fixed = loaded.own_volumes.iter().filter(|it| {
-        project.files.options.name.is_some()
-            && !format!("_{it}_")
-                .replace('-', "_")
-                .contains(&format!("_{}_", project.stack.replace('-', "_")))
-    });
-    let fixed = fixed.map(|it| format!("the volume {it} has a fixed name, so other targets on this cluster share its data; rename it in the target's file"));
-    Omissions(
-        fixed
-            .chain(project.files.leaks_default_variables().then(|| leak.to_owned()))
-            .collect(),
-    )
-}
-
-async fn print_urls(connection: &Connection, stack: &str, is_local: bool) -> Result<()> {
-    let settings = connection
-        .routing()
-        .list_routes(v1::ListRoutesRequest {})
-        .await
-        .map_err(rpc_error)?
-        .into_inner()
-        .settings;
-    let settings: RoutingSettings = settings.map(TryInto::try_into).transpose()?.unwrap_or_default();
-    for service in list_services(connection, stack.to_owned())
-        .await?
-        .into_iter()
-        .map(|it| it.service)
-    {
-        let routes = service
-            .spec
-            .routing
-            .routes
-            .iter()
-            .filter(|it| it.redirect.is_none())
-            .map(|it| url(it, &settings));
-        let ports = service
-            .endpoint
-            .ports
-            .iter()
-            .filter(|it| it.protocol == Protocol::Tcp && it.published != 0);
-        let ports = ports.map(|it| match it.host_ip.filter(|it| !it.is_unspecified()) {
-            Some(address) => SocketAddr::new(address, it.published).to_string(),
-            None if is_local => format!("localhost:{}", it.published),
-            None => format!("port {} of the nodes", it.published),
-        });
-        routes
-            .chain(ports)
-            .try_for_each(|it| print(&format!("{}: {}\n", service.spec.name, one_line(&it))))?;
-    }
-    Ok(())
-}
-
-fn url(route: &HttpRoute, settings: &RoutingSettings) -> String {
-    let (scheme, port, usual) = if route.requires_https() {
-        ("https", settings.https_port, 443)
-    } else {
-        ("http", settings.http_port, 80)
-    };
-    let port = if port == usual {
-        String::new()
-    } else {
-        format!(":{port}")
-    };
-    format!("{scheme}://{}{port}{}", route.host, route.path)
 }

@@ -1,28 +1,28 @@
-//! `shoal up --watch`: copies changed files into containers, or deploys again.
+//! `shoal up --watch`: copies changed files into a service's containers, restarts it, or deploys it again.
 //!
-//! A new task starts from the image, so it receives all files that have changed since the command began.
+//! A new task may start from the image, so it receives all files that have changed since the command began.
 
 mod files;
 
-use super::Client;
-use crate::{
-    commands::service::{WaitArgs, force_update},
-    commands::{
-        NodeArg,
-        cp::upload,
-        resolve::ContainerResolver,
-        service::{get_service, list_tasks},
+use super::{
+    Client,
+    compose::{
+        containers::{ProjectState, State},
+        lifecycle,
     },
+    destination::Destination,
+};
+use crate::{
+    commands::{NodeArg, cp::upload, resolve::ContainerResolver},
     failure::{Exit, report},
     output::{note, note_line},
 };
 use anyhow::{Result, anyhow, ensure};
 use files::WatchedFiles;
-use shoal_api::v1;
 use shoal_compose::{Loaded, WatchAction, WatchRule};
-use shoal_core::model::{Hook, TaskId, TaskState};
+use shoal_core::model::{Hook, TaskId};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -49,139 +49,165 @@ struct ActiveRule {
 }
 
 impl Watcher {
-    pub(super) fn new(loaded: &Loaded, stack: &str) -> Result<Self> {
+    /// Starts to watch the files of the named services, or of all.
+    pub(super) fn new(loaded: &Loaded, stack: &str, names: &[String]) -> Result<Self> {
+        let rules = loaded
+            .watch
+            .iter()
+            .filter(|rule| names.is_empty() || names.contains(&rule.service));
+        let rules = rules
+            .map(|rule| ActiveRule::new(rule, loaded, stack))
+            .collect::<Result<Vec<_>>>()?;
         ensure!(
-            !loaded.watch.is_empty(),
+            !rules.is_empty(),
             "no service has `develop.watch`: add it, or omit --watch"
         );
-        let rules = loaded.watch.iter().map(|rule| {
-            let build = loaded.builds.get(&rule.service);
-            ensure!(build.is_some() || matches!(rule.action, WatchAction::Sync | WatchAction::Restart), "service {} has no `build`, and a restart discards copied files: mount {} and use `action: restart`", rule.service, rule.path);
-            let files = WatchedFiles::new(rule, build.filter(|_| rule.action != WatchAction::Restart))?;
-            let changed = if rule.initial_sync { files.all() } else { BTreeSet::new() };
-            Ok(ActiveRule { rule: rule.clone(), service: format!("{stack}_{}", rule.service), files, changed, synced: BTreeSet::new(), failed: BTreeSet::new() })
-        });
-        rules.collect::<Result<_>>().map(Self)
+        Ok(Self(rules))
     }
 
+    /// Applies the rules until a signal arrives. `rebuild` deploys the services with these names in the compose file.
     pub(super) async fn run(
         mut self,
-        client: &Client,
-        mut deploy: impl AsyncFnMut() -> Result<()>,
+        destination: &Destination,
+        mut rebuild: impl AsyncFnMut(Vec<String>) -> Result<()>,
     ) -> Result<()> {
         loop {
             let start = Instant::now();
             let changes = self
                 .0
                 .iter_mut()
-                .map(|it| it.files.take_changes())
+                .map(|rule| rule.files.take_changes())
                 .collect::<Result<Vec<_>>>()?;
-            let (pause, mut replaced) = (MIN_INTERVAL.max(start.elapsed() * IDLE_FACTOR), BTreeMap::new());
-            for (it, changes) in self.0.iter_mut().zip(changes) {
-                if it.rule.action == WatchAction::Sync {
-                    it.sync(client, changes).await?;
-                } else if !changes.is_empty() {
-                    *replaced.entry(it.service.clone()).or_default() |=
-                        it.rule.action == WatchAction::Restart;
+            let (pause, mut rebuilt) = (MIN_INTERVAL.max(start.elapsed() * IDLE_FACTOR), BTreeSet::new());
+            for (active, changes) in self.0.iter_mut().zip(changes) {
+                match active.rule.action {
+                    WatchAction::Rebuild => {
+                        rebuilt.extend((!changes.is_empty()).then(|| active.rule.service.clone()));
+                    }
+                    _ => drop(tolerate(active.apply(destination, changes).await)?),
                 }
             }
-            if !replaced.is_empty() {
-                tolerate(redeploy(client, replaced, &mut deploy).await)?;
+            if !rebuilt.is_empty() {
+                tolerate(rebuild_and_check(destination, rebuilt, &mut rebuild).await)?;
             }
             tokio::time::sleep(pause).await;
         }
     }
 }
 
-/// Prints a failure that the next edit may correct. A signal ends the command.
-fn tolerate(result: Result<()>) -> Result<()> {
+/// Prints a failure that the next edit may correct, and returns whether there was none. A signal ends the command.
+pub(super) fn tolerate(result: Result<()>) -> Result<bool> {
     match result {
         Err(error) if error.downcast_ref().is_none_or(|it: &Exit| it.0 < 128) => {
             report(&error).0.iter().for_each(|it| note(it));
             note_line("Waiting for the next change.");
-            Ok(())
+            Ok(false)
         }
-        result => result,
+        result => result.map(|()| true),
     }
 }
 
-/// `services` has, for each name, whether it restarts even if nothing in it has changed.
-async fn redeploy(
-    client: &Client,
-    services: BTreeMap<String, bool>,
-    deploy: &mut impl AsyncFnMut() -> Result<()>,
+async fn rebuild_and_check(
+    destination: &Destination,
+    names: BTreeSet<String>,
+    rebuild: &mut impl AsyncFnMut(Vec<String>) -> Result<()>,
 ) -> Result<()> {
-    let (connection, mut revisions) = (client.connect().await?, Vec::new());
-    for name in services.keys() {
-        revisions.push(get_service(&connection, name).await?.revision);
-    }
-    deploy().await?;
-    for ((name, restarts), revision) in services.iter().zip(revisions) {
-        match get_service(&connection, name).await?.revision == revision {
-            true if *restarts => force_update(client, name, WaitArgs::default()).await?,
-            true => note_line(&format!(
+    let before = super::up::services_named(destination, &names).await?;
+    rebuild(names.iter().cloned().collect()).await?;
+    for new in super::up::services_named(destination, &names).await? {
+        if before
+            .iter()
+            .any(|old| (&old.id, old.revision) == (&new.id, new.revision))
+        {
+            let name = &new.spec.name;
+            note_line(&format!(
                 "shoal: warning: {name} is unchanged; check that its Dockerfile copies the watched files"
-            )),
-            false => {}
+            ));
         }
     }
     Ok(())
 }
 
 impl ActiveRule {
-    async fn sync(&mut self, client: &Client, changes: BTreeSet<PathBuf>) -> Result<()> {
-        self.changed.extend(changes.iter().cloned());
+    fn new(rule: &WatchRule, loaded: &Loaded, stack: &str) -> Result<Self> {
+        let build = loaded.builds.get(&rule.service);
+        ensure!(
+            build.is_some() || rule.action != WatchAction::Rebuild,
+            "service {} has no `build`, so it cannot be rebuilt: use `action: restart` or `sync+restart`",
+            rule.service
+        );
+        let files = WatchedFiles::new(rule, build.filter(|_| rule.action != WatchAction::Restart))?;
+        Ok(Self {
+            changed: if rule.initial_sync {
+                files.all()
+            } else {
+                BTreeSet::new()
+            },
+            rule: rule.clone(),
+            service: format!("{stack}_{}", rule.service),
+            files,
+            synced: BTreeSet::new(),
+            failed: BTreeSet::new(),
+        })
+    }
+
+    /// Copies the changed files and restarts the service, as far as the rule asks for that.
+    async fn apply(&mut self, destination: &Destination, changes: BTreeSet<PathBuf>) -> Result<()> {
+        let copies = self.rule.action != WatchAction::Restart;
+        self.changed.extend(changes.iter().filter(|_| copies).cloned());
         self.failed.retain(|_| changes.is_empty());
-        if self.changed.is_empty() {
+        if changes.is_empty() && self.changed.is_empty() {
             return Ok(());
         }
-        let request = v1::ListTasksRequest {
-            service: self.service.clone(),
-            current_only: true,
-            ..Default::default()
+        let state = ProjectState::read(destination).await?;
+        let Some(service) = state
+            .services()
+            .find(|service| service.spec.name == self.service && !service.is_stopped())
+        else {
+            return Ok(());
         };
-        let tasks = list_tasks(&client.connect().await?, request).await?;
-        let synced = std::mem::take(&mut self.synced);
-        for task in tasks
-            .iter()
-            .map(|it| &it.task)
-            .filter(|it| matches!(it.status.state, TaskState::Starting | TaskState::Running))
+        let (containers, services) = (state.containers(&service.id), std::slice::from_ref(service));
+        if !changes.is_empty()
+            && containers
+                .iter()
+                .any(|container| matches!(container.state(), State::Exited | State::Restarting))
         {
-            if !self.failed.contains(&task.id) {
-                let result = self
-                    .copy(
-                        client,
-                        task.id.as_str(),
-                        if synced.contains(&task.id) {
-                            &changes
-                        } else {
-                            &self.changed
-                        },
-                    )
-                    .await;
-                if result.is_ok() {
-                    &mut self.synced
+            // The previous edit has ended the program. It needs the correction before it can start.
+            lifecycle::stop_in_order(destination, services, None).await?;
+            for container in ProjectState::read(destination).await?.containers(&service.id) {
+                let (task, paths) = (container.task.id.as_str(), &self.changed);
+                tolerate(self.upload(&destination.client, task, paths).await.map(drop))?;
+            }
+            return lifecycle::start_in_order(destination, services).await;
+        }
+        let synced = std::mem::take(&mut self.synced);
+        for container in containers
+            .iter()
+            .filter(|container| container.state() == State::Running)
+        {
+            let id = &container.task.id;
+            if !self.failed.contains(id) {
+                let paths = if synced.contains(id) {
+                    &changes
                 } else {
-                    &mut self.failed
-                }
-                .insert(task.id.clone());
-                tolerate(result)?;
+                    &self.changed
+                };
+                match tolerate(self.copy(&destination.client, id.as_str(), paths).await)? {
+                    true => self.synced.insert(id.clone()),
+                    false => self.failed.insert(id.clone()),
+                };
             }
         }
-        // The previous edit may have ended the program.
-        if tasks.is_empty() && !changes.is_empty() {
-            let wait = WaitArgs {
-                detach: true,
-                quiet: false,
-            };
-            tolerate(force_update(client, &self.service, wait).await)?;
+        if !changes.is_empty() && self.rule.action != WatchAction::Sync {
+            lifecycle::restart_now(destination, services, None).await?;
         }
         Ok(())
     }
 
-    async fn copy(&self, client: &Client, task: &str, paths: &BTreeSet<PathBuf>) -> Result<()> {
+    /// Copies the paths that exist into a container, which need not run. Returns the targets of the others.
+    async fn upload(&self, client: &Client, task: &str, paths: &BTreeSet<PathBuf>) -> Result<Vec<PathBuf>> {
         if paths.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let container = ContainerResolver::new(client, NodeArg::default())
             .await?
@@ -206,6 +232,14 @@ impl ActiveRule {
             }
         }
         upload::sync(&container, present).await?;
+        Ok(removed)
+    }
+
+    async fn copy(&self, client: &Client, task: &str, paths: &BTreeSet<PathBuf>) -> Result<()> {
+        if paths.is_empty() || self.rule.action == WatchAction::Restart {
+            return Ok(());
+        }
+        let removed = self.upload(client, task, paths).await?;
         for chunk in removed.chunks(REMOVALS_PER_COMMAND) {
             let command = ["rm", "-rf"]
                 .map(str::to_owned)

@@ -174,6 +174,7 @@ mod tests {
             wait: None,
             stop: Default::default(),
             run: 0,
+            dismissed: false,
         };
         Summary {
             task,

@@ -202,10 +202,11 @@ fn swarm_doc_matches_key_tables() {
 }
 
 /// The sections of `docs/x-shoal.md`, each with the tables of its keys.
-const EXTENSION_SECTIONS: [(&str, &[Keys]); 13] = [
+const EXTENSION_SECTIONS: [(&str, &[Keys]); 14] = [
     ("At the top level", &[DATA_EXTENSION, REMOVED_BY_LOADER]),
     ("In a service", &[SERVICE_EXTENSION]),
     ("In a volume", &[VOLUME_EXTENSION]),
+    ("In a secret", &[SECRET_EXTENSION]),
     ("`routes`", &[ROUTE]),
     ("`health`", &[PROBE]),
     ("`canary`", &[CANARY]),

@@ -28,7 +28,10 @@ pub(crate) const SERVICE_EXTENSION: Keys = &[
     ("rebalance", Supported),
     ("routes", Supported),
     ("schedule", Supported),
+    ("secret_env", Supported),
 ];
+
+pub(crate) const SECRET_EXTENSION: Keys = &[("generate", Supported)];
 
 pub(crate) const SCHEDULE: Keys = &[
     ("catch_up", Supported),

@@ -36,6 +36,8 @@ impl FileResolver<'_, '_> {
             return tree;
         };
         let field = Field::new(&include, "include");
+        // The file's own services adjust the included ones, so they are merged last.
+        let own = take_entry(&mut tree, "services");
         for item in self.reader.one_or_list(&field) {
             let Some(included) = self.read_include(&item, context.dir) else {
                 continue;
@@ -44,7 +46,14 @@ impl FileResolver<'_, '_> {
                 self.import(&item, &mut tree, other);
             }
         }
-        tree
+        let Some(own) = own else { return tree };
+        let at = own.at;
+        let entry = Entry {
+            key: "services".to_owned(),
+            at,
+            value: own,
+        };
+        merge::merge(tree, Node::mapping(at, vec![entry]))
     }
 
     fn read_include(&mut self, field: &Field<'_>, dir: &str) -> Option<IncludeEntry> {
@@ -162,7 +171,7 @@ impl FileResolver<'_, '_> {
                     Some(known) if same_content(&known.value, &entry.value) => {}
                     Some(_) => {
                         let message = format!(
-                            "{kind}.{} is already defined differently in the including file",
+                            "{kind}.{} is already defined differently in another file",
                             entry.key
                         );
                         self.reader.error(field, message);

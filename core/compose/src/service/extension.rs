@@ -1,6 +1,6 @@
 //! Reads a service's `x-shoal`: routes, canaries, automation, the HTTP or TCP health check, and backup hooks.
 
-use super::{Draft, Scope, automation, did_you_mean, hooks};
+use super::{Draft, Scope, automation, did_you_mean, hooks, payloads};
 use crate::{
     keys,
     reader::{Field, Reader},
@@ -40,6 +40,7 @@ pub(super) fn read(
             "autoscale" => draft.automation.autoscale = Some(automation::autoscale(reader, &field)),
             "rebalance" => draft.automation.rebalance = reader.boolean(&field).unwrap_or_default(),
             "placement" => draft.automation.affinity = automation::affinity(reader, &field),
+            "secret_env" => payloads::read_variables(reader, &mut draft.container, &field, scope),
             "pre_backup" => backup.pre = hooks::list(reader, &field, scope),
             // The only remaining key is `post_backup`.
             _ => backup.post = hooks::list(reader, &field, scope),

@@ -48,6 +48,36 @@ pub(super) fn read_key(
     true
 }
 
+/// Reads `x-shoal.secret_env`, which maps variables to secrets.
+pub(super) fn read_variables(
+    reader: &mut Reader<'_>,
+    container: &mut ContainerSpec,
+    field: &Field<'_>,
+    scope: &Scope<'_>,
+) {
+    let kind = PayloadKind::Secret;
+    for (variable, item) in reader.named_entries(field) {
+        let source = reader.text(&item).unwrap_or_default();
+        if !scope.payloads.declares(kind, &source) {
+            let hint = did_you_mean(reader, &source, scope.payloads.names(kind));
+            reader.error(
+                &item,
+                format!("expected the name of a secret that is declared under `secrets:`{hint}"),
+            );
+            continue;
+        }
+        let target = format!("{}{variable}", PayloadUse::VARIABLE_PREFIX);
+        container.payloads.push(PayloadUse {
+            kind,
+            source,
+            target,
+            uid: 0,
+            gid: 0,
+            mode: DEFAULT_MODE,
+        });
+    }
+}
+
 fn read(reader: &mut Reader<'_>, field: &Field<'_>, kind: PayloadKind) -> Option<PayloadUse> {
     let mut payload = PayloadUse {
         kind,

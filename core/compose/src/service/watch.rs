@@ -91,7 +91,7 @@ fn rule(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> WatchR
     }
     if rule.path.is_empty() || field.node.get("action").is_none() {
         reader.error(field, "expected `action` and `path`");
-    } else if rule.action == Sync && !rule.target.starts_with('/') {
+    } else if matches!(rule.action, Sync | SyncAndRestart) && !rule.target.starts_with('/') {
         reader.error(field, "expected an absolute path in the container as `target`");
     }
     rule

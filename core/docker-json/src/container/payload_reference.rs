@@ -60,7 +60,7 @@ fn read(mut fields: Fields, kind: PayloadKind) -> Result<PayloadUse, ReadError> 
     let source = fields.take_non_zero(name_key)?.unwrap_or(id);
     let mut file = fields.object("File")?;
     let name: String = file.take_non_zero("Name")?.unwrap_or_else(|| source.clone());
-    let dir = if name.starts_with('/') {
+    let dir = if name.starts_with('/') || name.starts_with(PayloadUse::VARIABLE_PREFIX) {
         ""
     } else {
         default_dir(kind)

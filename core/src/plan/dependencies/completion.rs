@@ -49,7 +49,11 @@ pub(crate) fn unseen_data(before: &StoreView, after: &StoreView, service: &Servi
 /// Returns the name of data that a completed migration is known not to have run on.
 pub(crate) fn outdated_data(view: &StoreView, service: &Service) -> Option<String> {
     let seen = view.revision(&service.revision_key())?.completion.as_ref()?;
-    if !is_migration(view, service) {
+    // After a rollback, the migration may name a database that has its earlier name again.
+    let mut dependencies = service.spec.depends_on.iter();
+    if !is_migration(view, service)
+        || dependencies.any(|other| view.service_by_name(&other.service).is_none())
+    {
         return None;
     }
     // Data has no reported identity for a moment while it moves.

@@ -58,6 +58,7 @@ impl World {
             wait: None,
             stop: Default::default(),
             run: 0,
+            dismissed: false,
         };
         let mut world = Self {
             store: Store::new(),

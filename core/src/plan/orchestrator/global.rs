@@ -19,7 +19,10 @@ pub(crate) fn is_eligible(view: &StoreView, service: &Service, node: &NodeId) ->
             &service.spec.task,
         )
     };
-    !is_unschedulable(view, node) && meets_constraints(view, service, node) && !is_held()
+    !service.is_stopped()
+        && !is_unschedulable(view, node)
+        && meets_constraints(view, service, node)
+        && !is_held()
 }
 
 /// Returns whether the node exists and meets the service's current constraints.

@@ -24,13 +24,6 @@ pub(crate) fn is_between_runs(service: &Service) -> bool {
     service.is_scheduled() && service.automation.job.active_run().is_none()
 }
 
-/// Returns whether this task of a scheduled job has certainly not started, so that replacing it cannot double a run.
-///
-/// Such tasks are held until their node has reported them ready.
-pub(super) fn is_unstarted(service: &Service, task: &Task) -> bool {
-    service.is_scheduled() && task.desired == DesiredState::Ready
-}
-
 /// Returns how many of the slot's tasks belong to the recorded runs of a scheduled job.
 pub(super) fn recent_task_count(view: &StoreView, service: &Service, slot: &Slot) -> usize {
     let oldest = service.automation.job.runs.first().map_or(0, |run| run.number);

@@ -117,12 +117,13 @@ pub(crate) fn reconcile(
         state = SlotState::Live;
     }
     // Number of finished tasks to keep even if the history limit is lower. The updater needs the old task and
-    // the failed one, an ended slot needs its last task, and a standalone container's last task keeps its
-    // files on the node.
+    // the failed one, an ended slot needs its last task, and the last task of a container whose files are
+    // kept retains them on the node.
     let keep = match state {
         _ if service.spec.own.is_some() => 1,
         _ if is_updating(service) => 2,
         _ if service.is_scheduled() => job::recent_task_count(draft.view(), service, slot),
+        _ if service.spec.task.container.keeps_files() => 1,
         SlotState::Ended => 1,
         // Keep the previous task: `recovery` reads it to detect a reboot or node loss.
         SlotState::Live if !service.spec.depends_on.is_empty() && is_held(draft.view(), service, slot) => 1,
@@ -230,7 +231,7 @@ pub(crate) fn state_of<'a>(
         }
     }
     match newest {
-        Some(task) if returns_to_node(view, task) => SlotState::Vacant,
+        Some(task) if task.dismissed || returns_to_node(view, task) => SlotState::Vacant,
         Some(task) if restart::is_final(&policy(view, task), task) => SlotState::Ended,
         Some(_) | None => SlotState::Vacant,
     }
@@ -263,10 +264,15 @@ fn reconcile_live(
     }
 }
 
+/// Returns whether the task has certainly not started, so that replacing it is no restart and cannot double a run.
+fn is_unstarted(task: &Task) -> bool {
+    task.desired == DesiredState::Ready
+}
+
 /// Applies the restart policy to a task that finished although it should be running.
 fn restart_ended(draft: &mut Draft<'_>, service: &Service, task: &Task) {
     let mut policy = policy(draft.view(), task);
-    if job::is_unstarted(service, task) && restart::was_lost(task) {
+    if is_unstarted(task) && restart::was_lost(task) && policy.condition == RestartCondition::None {
         policy.condition = RestartCondition::OnFailure;
     }
     stop(draft, task, DesiredState::Shutdown, "");
@@ -303,7 +309,7 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
     let is_move = eviction == Eviction::PathMissing
         || (matches!(eviction, Eviction::VolumeHeld | Eviction::DataReassigned)
             && !service.spec.mode.is_job())
-        || job::is_unstarted(service, task)
+        || is_unstarted(task)
         || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {
         // The task's own revision would mount reassigned data again.
@@ -389,7 +395,8 @@ fn promote(
         let old_runs = slot.iter().filter(|other| other.id != task.id).any(|other| {
             is_stopping(view, other) || (is_live(other) && !starts_first(service, other, task.revision))
         });
-        let awaits_node = job::is_unstarted(service, task) && task.status.state < TaskState::Ready;
+        // A scheduled run is held until its node answers, so that a silent node cannot have started it.
+        let awaits_node = service.is_scheduled() && task.status.state < TaskState::Ready;
         if delayed.is_none() && !awaits_node && !old_runs && dependency.is_none() {
             next.desired = DesiredState::Running;
         }

@@ -93,10 +93,16 @@ pub(crate) fn is_stopping(view: &StoreView, task: &Task) -> bool {
 }
 
 /// Returns whether a task of this revision must wait for the service's dependencies. It need not if a task of
-/// that revision has already run in the slot. `slot` lists the slot's tasks.
+/// that revision has run in the slot since a user last stopped or started it. `slot` lists the slot's tasks, oldest first.
 pub(crate) fn awaits_dependencies(service: &Service, slot: &[Arc<Task>], revision: u64) -> bool {
     let has_run = |task: &Arc<Task>| task.revision == revision && task.status.started.is_some();
-    service.awaits_dependencies && !slot.iter().any(has_run)
+    service.awaits_dependencies && !slot.iter().rev().take_while(|task| !task.dismissed).any(has_run)
+}
+
+/// Returns whether a user has stopped or started the task's slot since the task was created.
+pub(crate) fn is_dismissed(view: &StoreView, task: &Task) -> bool {
+    let mut slot = view.tasks_of_slot(&task.service, &task.slot);
+    slot.any(|other| other.dismissed && other.sequence >= task.sequence)
 }
 
 /// Creates the slot's next task, with the service's current revision unless it inherits another.
@@ -158,6 +164,7 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
         } else {
             0
         },
+        dismissed: false,
     };
     if attach(draft, &mut task).is_none() {
         sharing::assign_shared_container(draft, &mut task);

@@ -37,6 +37,7 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> T
         wait: None,
         stop: Default::default(),
         run: 0,
+        dismissed: false,
     }
 }
 

@@ -139,6 +139,7 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
         wait: None,
         stop: Default::default(),
         run: 0,
+        dismissed: false,
         generic: Default::default(),
         network_container: None,
     }

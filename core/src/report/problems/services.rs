@@ -3,7 +3,10 @@
 use super::{Problem, Subject};
 use crate::{
     data::volumes,
-    model::{JobRun, Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
+    model::{
+        JobRun, Mode, NodeState, RunState, Service, Task, TaskReason, TaskState, Timestamp, UpdateState,
+        WaitCode,
+    },
     plan::{
         dependencies::completion,
         orchestrator::{
@@ -61,7 +64,7 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
 }
 
 fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
-    if is_between_runs(service) {
+    if is_between_runs(service) || service.is_stopped() {
         return None;
     }
     let slots = explain::by_slot(view, service);
@@ -84,6 +87,7 @@ fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Time
     let error = || tasks.iter().rev().find_map(|it| it.status.error.clone());
     let reason = match kind {
         "crash-loop" => error().unwrap_or_else(|| "its process keeps exiting".to_owned()),
+        "unhealthy" => "a replica fails its health check".to_owned(),
         _ => explain::describe_slot(view, tasks, now).unwrap_or_default(),
     };
     let (name, (running, desired)) = (&service.spec.name, explain::counts(view, service));
@@ -132,7 +136,9 @@ fn slot_fault(
         .rfind(|it| !is_live(it))
         .is_some_and(|it| it.status.state == TaskState::Complete);
     let is_periodic = has_succeeded && spec.restart.delay >= Some(PERIODIC_DELAY);
-    if is_blocked && !is_held(view, task) {
+    if task.status.reason() == Some(TaskReason::CheckFailing) && spec.container.keeps_files() {
+        Some("unhealthy")
+    } else if is_blocked && !is_held(view, task) {
         Some("replicas-missing")
     } else if (task.restarts.streak > 0 && !is_running && !is_periodic)
         || tasks.iter().filter(is_crash).count() >= CRASHES

@@ -157,6 +157,7 @@ fn ended_task(tx: &Transaction<'_>, node: &NodeId, service: &Service, old: &Task
         wait: None,
         stop: StopOptions::default(),
         run: 0,
+        dismissed: false,
     }
 }
 

@@ -6,8 +6,9 @@ use super::{Verdict, forbidden};
 use crate::{
     data::volumes::owners::has_options,
     model::{
-        ContainerSpec, ENABLE_ICC, ENCRYPTED, Labels, MTU_OPTION, MountSource, NetworkMode, NetworkSpec,
-        PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, STACK_LABEL, Sandbox,
+        AWAITS_CLIENT, ContainerSpec, ENABLE_ICC, ENCRYPTED, FINISHES, Labels, MTU_OPTION, MountSource,
+        NetworkMode, NetworkSpec, PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, RUN_OF, STACK_LABEL,
+        STOPPED_REPLICAS, Sandbox,
     },
     request::privileges::first_privilege,
 };
@@ -178,7 +179,7 @@ pub(super) fn check_network(spec: &NetworkSpec, stack: &str) -> Verdict {
 pub(super) fn check_labels(labels: &Labels, stack: &str) -> Verdict {
     let is_reserved = |(key, value): &(&String, &String)| match key.as_str() {
         STACK_LABEL => *value != stack,
-        crate::model::RUN_OF | crate::model::AWAITS_CLIENT => false,
+        RUN_OF | AWAITS_CLIENT | FINISHES | STOPPED_REPLICAS => false,
         PROJECT_FOLDER_LABEL | PROJECT_SEED_LABEL => value.contains("{{"),
         _ => key.starts_with("shoal.") || key.starts_with("com.docker.swarm."),
     };

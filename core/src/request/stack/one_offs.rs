@@ -25,13 +25,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const RETRIED: &str = "runs again, since its last task did not succeed";
 
-/// How a rollback avoids running a service.
+/// How a deploy or a rollback avoids running a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Skip {
     /// The service has completed, and stays as it is.
     Completed,
     /// The service has not completed. It gets its earlier spec without replicas, so that nothing waits for it.
     Stopped,
+    /// The user has named other services.
+    Unselected,
 }
 
 impl Skip {
@@ -39,6 +41,7 @@ impl Skip {
         match self {
             Self::Completed => "has completed; a rollback does not run it again",
             Self::Stopped => "stopped; a rollback does not run it again, but the next deploy does",
+            Self::Unselected => "not selected",
         }
     }
 }
@@ -48,6 +51,9 @@ impl Deploy<'_> {
     ///
     /// A job that no service awaits is only reported, because it may overwrite data that has just been restored.
     pub(super) fn repeat_migrations(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
+        if self.starts_ended(tx) {
+            return Ok(());
+        }
         for change in &mut self.changes {
             let name = &change.service;
             let is_kept = !self.skipped.contains_key(name) && !is_replaced(tx, name);

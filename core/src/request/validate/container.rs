@@ -56,7 +56,7 @@ pub(super) fn check(errors: &mut FieldErrors, service: &ServiceSpec, service_lab
     labels(errors, "task.container.labels", &spec.labels);
     labels(errors, "task.container.annotations", &spec.annotations);
     let mounted = mounts(errors, spec);
-    payload::uses(errors, &spec.payloads, mounted);
+    payload::uses(errors, spec, mounted);
     devices(errors, spec);
     device_and_profile_names(errors, spec);
     generic(errors, task);

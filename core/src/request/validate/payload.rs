@@ -4,7 +4,7 @@
 
 use super::{FieldErrors, labels, names};
 use crate::{
-    model::{PayloadContent, PayloadKind, PayloadSpec, PayloadUse},
+    model::{ContainerSpec, PayloadContent, PayloadKind, PayloadSpec},
     store::registry::login_registry,
 };
 use std::collections::BTreeSet;
@@ -53,11 +53,21 @@ pub(super) fn content(errors: &mut FieldErrors, kind: PayloadKind, content: &Pay
 
 /// Validates a container's secret and config mounts. Their targets must differ from each other and from
 /// `targets`, which are the paths of its other mounts.
-pub(super) fn uses<'a>(errors: &mut FieldErrors, used: &'a [PayloadUse], mut targets: BTreeSet<&'a str>) {
-    for (n, payload) in used.iter().enumerate() {
+pub(super) fn uses<'a>(errors: &mut FieldErrors, spec: &'a ContainerSpec, mut targets: BTreeSet<&'a str>) {
+    for (n, payload) in spec.payloads.iter().enumerate() {
         let field = |name: &str| format!("task.container.payloads[{n}].{name}");
         names::check_up_to(errors, &field("source"), &payload.source, MAX_NAME);
-        names::check_absolute(errors, &field("target"), &payload.target);
+        match payload.variable() {
+            None => names::check_absolute(errors, &field("target"), &payload.target),
+            Some(name) if name.is_empty() || name.contains(['=', '\0']) => {
+                errors.expected(field("target"), "the name of a variable", format!("{name:.64?}"));
+            }
+            Some(name) if spec.env.contains_key(name) => {
+                let message = format!("the variable {name} also has a value in the environment; remove that");
+                errors.invalid(field("target"), message);
+            }
+            Some(_) => {}
+        }
         if !targets.insert(&payload.target) {
             errors.invalid(field("target"), format!("{:?} is mounted twice", payload.target));
         }

@@ -235,7 +235,9 @@ impl Format {
             wait,
             stop: _,
             run,
+            dismissed,
         } = task;
+        self.since(super::STOPPED_SERVICES, dismissed);
         let TaskStatus {
             state: _,
             attempt: _,

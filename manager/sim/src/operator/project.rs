@@ -11,7 +11,7 @@ use shoal_core::{
         RestartPolicy, RoutingSpec, ServiceSpec, StackPayload, StackSpec, StartCondition, TaskSpec,
         UpdateConfig, UpdateOrder, syntax::route::parse_route,
     },
-    request::Request,
+    request::{DeployOptions, Request},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -123,10 +123,23 @@ impl Project {
             configs: [("settings".to_owned(), config)].into(),
             ..StackSpec::default()
         };
-        Request::DeployStack {
-            spec,
-            prune: rng.chance(800),
+        let prune = rng.chance(800);
+        if rng.chance(750) {
+            return Request::DeployStack { spec, prune };
         }
+        let options = DeployOptions {
+            skipped: spec
+                .services
+                .keys()
+                .skip(1)
+                .filter(|_| rng.chance(300))
+                .cloned()
+                .collect(),
+            ignores_dependencies: rng.chance(300),
+            starts_ended: rng.chance(500),
+            ..DeployOptions::pruning(prune)
+        };
+        Request::DeployProject { spec, options }
     }
 }
 

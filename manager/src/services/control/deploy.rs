@@ -6,15 +6,15 @@ use super::{
     write::{Attempt, parse_request_id, parse_spec, unexpected_response},
 };
 use crate::{access::CallScope, leader::mirrors::MirrorRunner, services::host_paths::HostPathsService};
-use shoal_api::v1;
+use shoal_api::{identity::new_secret, v1};
 use shoal_core::{
     data::{host_paths, volumes::policy},
-    model::StackSpec,
-    request::{self, Request, Response},
+    model::{IdGen, StackSpec},
+    request::{self, DeployOptions, Request, Response},
     review::{Finding, FindingCode, Gate, data::DataReview},
     store::{Change, StoreView, resolve, stack_history},
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 use tonic::Status;
 
 /// A deploy or rollback, with the options of its call.
@@ -29,6 +29,37 @@ pub(super) struct StackWrite {
     pub(super) survey: SurveyOptions,
 }
 
+/// Maximum number of skipped services, and of generated secrets. It is more than a stack can have.
+const MAX_NAMES: usize = 10_000;
+
+/// Reads the options of a deploy, and generates the contents of its secrets.
+fn deploy_options(message: &v1::DeployStackRequest) -> Result<DeployOptions, Status> {
+    if message
+        .skipped_services
+        .len()
+        .max(message.generated_secrets.len())
+        > MAX_NAMES
+    {
+        return Err(Status::invalid_argument(format!(
+            "expected at most {MAX_NAMES} skipped services and generated secrets"
+        )));
+    }
+    let generate = |name: &String| {
+        (
+            name.clone(),
+            new_secret(&mut IdGen::new(rand::random())).into_bytes().into(),
+        )
+    };
+    Ok(DeployOptions {
+        prune: message.prune,
+        skipped: message.skipped_services.iter().cloned().collect(),
+        ignores_dependencies: message.ignore_dependencies,
+        starts_ended: message.start_ended,
+        stop_grace: message.stop_grace_ns.map(Duration::from_nanos),
+        generated: message.generated_secrets.iter().map(generate).collect(),
+    })
+}
+
 impl ControlService {
     pub(super) async fn deploy(
         &self,
@@ -38,10 +69,17 @@ impl ControlService {
     ) -> Result<v1::DeployStackResponse, Status> {
         let mut spec: StackSpec = parse_spec(message.spec.take())?;
         images::check_limits(request::limits::stack(&spec))?;
+        let options = deploy_options(&message)?;
+        // The images of the skipped services may not have been built.
+        let skipped = spec
+            .services
+            .extract_if(.., |name, _| options.skipped.contains(name));
+        let skipped = Vec::from_iter(skipped);
         self.resolve_images(scope, &mut spec, &message).await?;
+        spec.services.extend(skipped);
         let lacks_backups = message.default_backups
             && policy::offer_default(&self.handle.view(), &mut spec, *scope != CallScope::All);
-        let (name, prune) = (spec.name.clone(), message.prune);
+        let name = spec.name.clone();
         let runner = MirrorRunner {
             handle: self.handle.clone(),
             nodes: self.nodes.clone(),
@@ -49,7 +87,7 @@ impl ControlService {
         let write = StackWrite {
             request: runner
                 .declare(
-                    scope.write(Request::DeployStack { spec, prune }),
+                    scope.write(Request::DeployProject { spec, options }),
                     message.mirrors.clone(),
                 )
                 .await,

@@ -164,6 +164,9 @@ impl ControlService {
             awaits_client,
             replica,
             request_id,
+            publish_ports,
+            use_aliases,
+            labels,
         } = message;
         let source = if inactive.is_some() {
             let mut file: StackSpec = parse_spec(inactive)?;
@@ -186,6 +189,9 @@ impl ControlService {
             tty,
             awaits_client,
             replica,
+            publishes_ports: publish_ports,
+            uses_aliases: use_aliases,
+            labels,
         };
         match self
             .propose(scope.write(Request::RunService { source, options }), &request_id)
@@ -287,6 +293,32 @@ impl ControlService {
         Ok(v1::RemoveServiceResponse {
             position: self.position(),
             id,
+        })
+    }
+
+    pub(super) async fn stop_or_start(
+        &self,
+        scope: &CallScope,
+        message: v1::ChangeServicesRequest,
+        attempt: Attempt,
+    ) -> Result<v1::ChangeServicesResponse, Status> {
+        let options = message.stop.clone().unwrap_or_default().into();
+        let change = match message.action() {
+            v1::ServiceAction::Start => request::ServiceChange::Start,
+            v1::ServiceAction::Stop => request::ServiceChange::Stop(options),
+            v1::ServiceAction::Restart => request::ServiceChange::Restart(options),
+            v1::ServiceAction::Unspecified => {
+                return Err(Status::invalid_argument(
+                    "action: expected start, stop or restart",
+                ));
+            }
+        };
+        let references = message.references;
+        let request = scope.write(Request::ChangeServices { references, change });
+        self.propose_if_changed(request, &message.request_id, attempt)
+            .await?;
+        Ok(v1::ChangeServicesResponse {
+            position: self.position(),
         })
     }
 

@@ -103,7 +103,7 @@ impl TaskEvents {
 
     /// Completes `new` with the parts that have to wait.
     pub(crate) async fn resume(&mut self, task: &AssignedTask, attempt: u32) {
-        match (&self.id, task.layer()) {
+        match (&self.id, task.standalone_id()) {
             (Some(_), _) => self.read_image(task, attempt).await,
             // The container's `create` comes from a manager, and must precede the events of its first task.
             (None, Some(id)) if !self.events.state().containers.contains(id.as_str()) => {
@@ -276,7 +276,7 @@ impl TaskEvents {
 
     /// Makes the container known to the journal. Returns its user-visible ID and whether it was unknown.
     fn track(&mut self, task: &AssignedTask, container: &ContainerId) -> (String, bool) {
-        let id = task.layer().as_ref().unwrap_or(container).to_string();
+        let id = task.standalone_id().as_ref().unwrap_or(container).to_string();
         let mut state = self.events.state();
         let info = container_info(task, &state.node);
         let is_added = state.containers.add(&id, info);

@@ -67,11 +67,12 @@ impl TaskMachine {
         if self.should_stop() {
             return self.end(TaskOutcome::shutdown(None), now);
         }
-        if self.desired < DesiredState::Running
-            && crate::tasks::translate::plugin_mounts(&self.task)
-                .next()
-                .is_some()
-        {
+        // The task's predecessor may still use the plugin's volume or the writable layer.
+        let is_exclusive = crate::tasks::translate::plugin_mounts(&self.task)
+            .next()
+            .is_some()
+            || self.task.keeps_files();
+        if self.desired < DesiredState::Running && is_exclusive {
             self.phase = Phase::Deferred;
             return self.set_status(TaskState::Ready, "ready to start", None);
         }

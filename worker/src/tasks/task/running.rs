@@ -1,7 +1,7 @@
 //! The state machine while the process runs: health checks and stopping.
 //!
 //! A task with a health check is `running` once it has been healthy, and is stopped when it becomes
-//! unhealthy. A standalone container only reports its health, as in Docker.
+//! unhealthy. A container whose files are kept only reports its health, as in Docker.
 
 use super::StopCause;
 use super::outcome::describe_unhealthy;
@@ -10,7 +10,7 @@ use crate::tasks::health::{Health, HealthPlan, HealthStatus, ProbeResult};
 use shoal_agent_runtime::Signal;
 use shoal_core::model::{
     TaskReason, TaskState, WaitCode,
-    reason_texts::{HEALTHY, UNHEALTHY},
+    reason_texts::{CHECK_PENDING, HEALTHY, PAUSED, UNHEALTHY},
 };
 use std::time::{Duration, Instant};
 
@@ -36,10 +36,10 @@ impl TaskMachine {
                 &self.image.shell,
             ),
         };
-        let verdict = if self.was_running {
-            HealthStatus::Healthy
-        } else {
-            HealthStatus::Starting
+        let verdict = match self.report.reason.filter(|_| self.task.keeps_files()) {
+            Some(TaskReason::CheckFailing) => HealthStatus::Unhealthy,
+            reason if self.was_running && reason != Some(TaskReason::CheckPending) => HealthStatus::Healthy,
+            _ => HealthStatus::Starting,
         };
         if let Some(cause) = self.failing.clone() {
             let state = match self.was_running {
@@ -64,7 +64,7 @@ impl TaskMachine {
     pub(super) fn report_up(&mut self) {
         match self.health() {
             // A task with a health check is not `running` until it has been healthy once.
-            Some(HealthStatus::Starting) if !self.was_running && !self.task.own => {
+            Some(HealthStatus::Starting) if !self.was_running && self.task.layer().is_none() => {
                 self.set_status(
                     TaskState::Starting,
                     "waiting for the first healthy check",
@@ -78,7 +78,8 @@ impl TaskMachine {
                 self.was_running = true;
                 match self.port_taken.clone() {
                     Some(message) => self.set_status(TaskState::Running, &message, Some(WaitCode::PortTaken)),
-                    None if self.paused => self.set_status(TaskState::Running, "paused", None),
+                    None if self.paused => self.set_running(PAUSED, TaskReason::Paused),
+                    None if self.task.keeps_files() && self.health.is_some() => self.report_health(),
                     None => self.set_status(TaskState::Running, "started", None),
                 }
             }
@@ -125,34 +126,39 @@ impl TaskMachine {
         };
         let before = health.verdict();
         let after = health.handle(probe, now);
-        if after == HealthStatus::Unhealthy && !self.task.own {
+        if after == HealthStatus::Unhealthy && self.task.layer().is_none() {
+            let mut error = describe_unhealthy(health.last_output());
+            if let Some(started) = self.started.filter(|_| !self.was_running) {
+                let seconds = now.saturating_duration_since(started).as_secs();
+                error += &format!(
+                    " (never healthy in the {seconds} s since its start; if it needs longer, raise the health check's start_period)"
+                );
+            }
             self.failing = Some(StopCause {
-                error: describe_unhealthy(health.last_output()),
+                error,
                 is_unhealthy: true,
             });
             return self.fail(now);
         }
-        match after {
-            _ if before == after => {}
-            _ if !self.task.own || self.port_taken.is_some() => self.report_up(),
-            // The managers derive a standalone container's health events from this reason.
-            HealthStatus::Unhealthy => {
-                self.set_status_with_reason(
-                    TaskState::Running,
-                    UNHEALTHY,
-                    None,
-                    Some(TaskReason::CheckFailing),
-                );
-            }
-            HealthStatus::Healthy | HealthStatus::Starting => {
-                self.set_status_with_reason(
-                    TaskState::Running,
-                    HEALTHY,
-                    None,
-                    Some(TaskReason::CheckPassing),
-                );
+        if before != after {
+            match self.task.own && self.port_taken.is_none() {
+                true => self.report_health(),
+                false => self.report_up(),
             }
         }
+    }
+
+    /// Reports the health of a container that keeps running whatever it is. Dependencies and events follow this reason.
+    fn report_health(&mut self) {
+        match self.health() {
+            Some(HealthStatus::Unhealthy) => self.set_running(UNHEALTHY, TaskReason::CheckFailing),
+            Some(HealthStatus::Starting) => self.set_running(CHECK_PENDING, TaskReason::CheckPending),
+            Some(HealthStatus::Healthy) | None => self.set_running(HEALTHY, TaskReason::CheckPassing),
+        }
+    }
+
+    fn set_running(&mut self, message: &str, reason: TaskReason) {
+        self.set_status_with_reason(TaskState::Running, message, None, Some(reason));
     }
 
     /// Stops a failed task, first taking it out of load balancing.

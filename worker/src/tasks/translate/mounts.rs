@@ -20,8 +20,8 @@ pub fn anonymous_volumes(id: &ContainerId, task: &AssignedTask) -> Vec<String> {
     let anonymous = |mount: &model::Mount| matches!(mount.source, MountSource::Volume { name: None, .. });
     let mounts = task.spec.container.mounts.iter().enumerate();
     mounts
-        .filter(|(_, mount)| anonymous(mount))
-        .map(|(index, _)| anonymous_name(id, index))
+        .filter(|(_, mount)| anonymous(mount) && !task.keeps_files())
+        .map(|(index, mount)| anonymous_name(id, task, index, &mount.target))
         .collect()
 }
 
@@ -35,7 +35,7 @@ pub fn image_volumes(id: &ContainerId, task: &AssignedTask, declared: &BTreeSet<
         .filter(|(_, path)| is_free(Path::new(path)))
         .map(|(number, path)| Mount {
             kind: MountKind::Volume,
-            source: anonymous_name(id, task_mounts.len() + number),
+            source: anonymous_name(id, task, task_mounts.len() + number, path),
             target: PathBuf::from(path),
             read_only: false,
             options: Vec::new(),
@@ -92,7 +92,9 @@ pub(super) fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<Stri
         MountSource::Volume {
             name, driver, labels, ..
         } => {
-            let name = name.clone().unwrap_or_else(|| anonymous_name(files, index));
+            let name = name
+                .clone()
+                .unwrap_or_else(|| anonymous_name(files, task, index, &mount.target));
             Some((name, driver, labels, mount.source.seed()))
         }
         MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
@@ -123,8 +125,11 @@ pub(super) fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<Stri
         .collect()
 }
 
-fn anonymous_name(id: &ContainerId, index: usize) -> String {
-    model::anonymous_volume(id.as_str(), index)
+/// Returns the name of an anonymous volume. One that outlives its container is named after its path instead of its index.
+fn anonymous_name(id: &ContainerId, task: &AssignedTask, index: usize, target: &str) -> String {
+    let kept = model::kept_files::volume(&task.service, &task.slot, &task.spec.container, target);
+    kept.filter(|_| task.keeps_files())
+        .unwrap_or_else(|| model::anonymous_volume(id.as_str(), index))
 }
 
 pub(super) fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
@@ -133,7 +138,7 @@ pub(super) fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
         .mounts
         .iter()
         .enumerate()
-        .map(|(index, mount)| translate_mount(id, index, mount))
+        .map(|(index, mount)| translate_mount(id, task, index, mount))
         .collect();
     // Shared memory of the host or of another container cannot be resized.
     let has_private_shm = container.ipc == IpcMode::Private && container.ipc_service.is_none();
@@ -149,7 +154,7 @@ pub(super) fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
     mounts
 }
 
-fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Mount {
+fn translate_mount(id: &ContainerId, task: &AssignedTask, index: usize, mount: &model::Mount) -> Mount {
     let model::Mount {
         source,
         target,
@@ -185,7 +190,9 @@ fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Moun
             driver: _,
             labels: _,
         } => {
-            let name = name.clone().unwrap_or_else(|| anonymous_name(id, index));
+            let name = name
+                .clone()
+                .unwrap_or_else(|| anonymous_name(id, task, index, target));
             let no_copy = no_copy.then(|| "nocopy".to_owned());
             let subpath = subpath.as_ref().map(|path| format!("volume-subpath={path}"));
             (

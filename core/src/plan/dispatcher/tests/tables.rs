@@ -150,6 +150,7 @@ impl World {
             wait: None,
             stop: Default::default(),
             run: 0,
+            dismissed: false,
         };
         self.apply(vec![task.clone().into()]);
         task

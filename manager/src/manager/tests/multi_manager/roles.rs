@@ -214,6 +214,7 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         "GetUsageHistory" => json!({"stack": stack, "seconds": 60}),
         "ChangeJob" => json!({"reference": name, "action": "JOB_ACTION_RUN"}),
         "ScaleServices" => json!({"scales": [{"reference": name, "replicas": 1}]}),
+        "ChangeServices" => json!({"references": [name], "action": "SERVICE_ACTION_START"}),
         "CreateService" => json!({"spec": labelled(&spec["services"]["web"])}),
         "UpdateService" => json!({"reference": name, "spec": labelled(&spec["services"]["web"])}),
         "CreateNetwork" => json!({"spec": labelled(&spec["networks"]["web"]["own"])}),

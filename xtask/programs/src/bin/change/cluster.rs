@@ -124,6 +124,7 @@ fn ended(number: u32) -> TaskAssignment {
             wait: None,
             stop: Default::default(),
             run: 0,
+            dismissed: false,
         },
         service_name: "service-0".to_owned(),
         stack_name: String::new(),

@@ -1,0 +1,236 @@
+//! Stops, starts and restarts the replicas of services, without a new revision.
+//!
+//! A stopped service has no replicas, and a label with their number. Its tasks stay as history, which keeps their logs and
+//! any [kept files](crate::model::kept_files). A task that is marked as dismissed leaves its slot vacant, so the planner
+//! fills the slot as soon as the service wants replicas.
+
+use super::{
+    Response,
+    container::check_stop,
+    rejection::{Rejection, RejectionCode},
+    service::reject_container,
+    transaction::{PlanResult, Transaction},
+};
+use crate::{
+    model::{
+        DesiredState, Mode, Revision, RunState, STOPPED_REPLICAS, Service, ServiceSpec, Slot, StopOptions,
+        Task, WaitCode,
+    },
+    plan::{
+        orchestrator::{
+            slot::{SlotState, slot_state},
+            tasks::slot_tasks,
+        },
+        waiting,
+    },
+    store::{Change, Object, ObjectKey, StoreView, format, resolve},
+};
+use std::collections::BTreeSet;
+
+/// An operation on all replicas of a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServiceChange {
+    /// Starts the replicas that were stopped or have ended, once the service's dependencies are met.
+    Start,
+    Stop(StopOptions),
+    Restart(StopOptions),
+}
+
+pub(super) fn change(
+    tx: &mut Transaction<'_>,
+    references: &[String],
+    change: &ServiceChange,
+) -> PlanResult<Response> {
+    if tx.version < format::STOPPED_SERVICES {
+        let message = "services cannot be stopped or started until the cluster's upgrade is finalised";
+        return Err(
+            Rejection::new(RejectionCode::Unsupported, message).with_hint("run `shoal cluster finalize`")
+        );
+    }
+    let mut ids = Vec::new();
+    for reference in references {
+        let id = &resolve::service(tx.base(), reference)?.id;
+        let Some(service) = tx
+            .view
+            .service(id)
+            .cloned()
+            .filter(|service| service.removal.is_none())
+        else {
+            continue;
+        };
+        reject_container(&service, change.name())?;
+        match change {
+            ServiceChange::Start => drop(start(tx, &service)),
+            ServiceChange::Stop(options) => stop(tx, &service, options)?,
+            ServiceChange::Restart(options) => restart(tx, &service, options)?,
+        }
+        ids.push(id.clone());
+    }
+    Ok(Response::Scaled { ids })
+}
+
+/// Starts the service's replicas that were stopped or have ended. Returns whether it has any.
+pub(super) fn start(tx: &mut Transaction<'_>, service: &Service) -> bool {
+    let mut ended = slots(&tx.view, service);
+    ended.retain(|slot| !service.is_scheduled() && slot_state(&tx.view, service, slot) == SlotState::Ended);
+    if ended.is_empty() && !service.is_stopped() {
+        return false;
+    }
+    dismiss(tx, service, &ended, &StopOptions::default());
+    let mut next = Service {
+        spec: spec_when_started(service),
+        ..service.clone()
+    };
+    if service.is_stopped() && service.is_scheduled() {
+        // A stop is no outage, whose missed run would be made up for.
+        next.automation.job.handled_until = next.automation.job.handled_until.max(tx.wall);
+    }
+    next.awaits_dependencies = !next.spec.depends_on.is_empty();
+    put_if_changed(tx, next);
+    true
+}
+
+/// Replaces the service's tasks all at once.
+pub(super) fn restart(tx: &mut Transaction<'_>, service: &Service, options: &StopOptions) -> PlanResult<()> {
+    check_stop(options)?;
+    if !service.is_scheduled() {
+        dismiss(tx, service, &slots(&tx.view, service), options);
+    }
+    start(tx, service);
+    Ok(())
+}
+
+/// Returns the service's spec without the effects of a stop.
+pub(super) fn spec_when_started(service: &Service) -> ServiceSpec {
+    let mut spec = service.spec.clone();
+    if let Some(count) = spec.labels.remove(STOPPED_REPLICAS) {
+        set_replicas(&mut spec, count.parse().unwrap_or(1));
+    }
+    spec
+}
+
+/// Takes the mark from the stopped services to which the request has given replicas, as scaling does.
+pub(super) fn unmark_scaled(tx: &mut Transaction<'_>) {
+    let services = tx.changes().filter_map(|change| match change {
+        Change::Put(Object::Service(service)) => Some(service),
+        Change::Put(_) | Change::Delete(_) => None,
+    });
+    let scaled = services.filter(|service| {
+        service.is_stopped() && !service.is_scheduled() && service.spec.mode.replicas() > Some(0)
+    });
+    for mut service in Vec::from_iter(scaled.map(|service| Service::clone(service))) {
+        service.spec.labels.remove(STOPPED_REPLICAS);
+        tx.put(service);
+    }
+}
+
+impl ServiceChange {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Stop(_) => "stop",
+            Self::Restart(_) => "restart",
+        }
+    }
+}
+
+fn stop(tx: &mut Transaction<'_>, service: &Service, options: &StopOptions) -> PlanResult<()> {
+    check_stop(options)?;
+    let (name, slots) = (&service.spec.name, slots(&tx.view, service));
+    if service.unpromoted_canary().is_some() {
+        let message = format!("service {name:?} has canaries, which a stop would lose");
+        return Err(
+            Rejection::new(RejectionCode::Conflict, message).with_hint("promote the update, or roll it back")
+        );
+    }
+    let mut states = slots.iter().map(|slot| slot_state(&tx.view, service, slot));
+    // A migration that has completed must not run again with the next deploy.
+    let has_ended = !service.is_scheduled()
+        && slots.len() >= usize::try_from(service.spec.mode.replicas().unwrap_or(1)).unwrap_or(usize::MAX)
+        && !slots.is_empty()
+        && states.all(|state| state == SlotState::Ended);
+    if has_ended || service.is_stopped() {
+        return Ok(());
+    }
+    dismiss(tx, service, &slots, options);
+    let mut next = service.clone();
+    let count = service.spec.mode.replicas().unwrap_or_default();
+    next.spec
+        .labels
+        .insert(STOPPED_REPLICAS.to_owned(), count.to_string());
+    next.automation
+        .job
+        .end_run(RunState::Stopped, "its service was stopped", tx.wall);
+    set_replicas(&mut next.spec, 0);
+    tx.put(next);
+    Ok(())
+}
+
+/// Stops the tasks of these slots, and leaves the slots vacant.
+fn dismiss(tx: &mut Transaction<'_>, service: &Service, slots: &BTreeSet<Slot>, options: &StopOptions) {
+    for slot in slots {
+        let tasks = slot_tasks(&tx.view, service, slot);
+        let newest = tasks
+            .iter()
+            .rfind(|task| !task.is_unassigned() && task.desired != DesiredState::Remove);
+        for task in &tasks {
+            if task.is_unassigned() {
+                tx.delete(ObjectKey::Task(task.id.clone()));
+            } else if task.is_wanted() || newest.is_some_and(|newest| newest.id == task.id && !task.dismissed)
+            {
+                let mut next = Task {
+                    dismissed: true,
+                    desired: DesiredState::Shutdown,
+                    ..Task::clone(task)
+                };
+                if task.is_wanted() {
+                    let wait = waiting::wait(task, WaitCode::Stopping, "a user has stopped it", tx.now);
+                    (next.stop, next.wait) = (
+                        options.clone(),
+                        (!task.status.state.is_terminal()).then_some(wait),
+                    );
+                }
+                tx.put(next);
+            }
+        }
+    }
+    // The next run may see other data.
+    let completed = tx.view.revision(&service.revision_key()).cloned();
+    if let Some(revision) = completed.filter(|revision| revision.completion.is_some() && !slots.is_empty()) {
+        tx.put(Revision {
+            completion: None,
+            ..Revision::clone(&revision)
+        });
+    }
+}
+
+fn slots(view: &StoreView, service: &Service) -> BTreeSet<Slot> {
+    let tasks = view.tasks_of_service(&service.id);
+    tasks
+        .filter(|task| task.desired != DesiredState::Remove)
+        .map(|task| task.slot.clone())
+        .collect()
+}
+
+/// Sets the number of tasks. A scheduled job keeps its number, since it has tasks only during a run.
+fn set_replicas(spec: &mut ServiceSpec, count: u32) {
+    let is_scheduled = spec.automation.schedule.is_some();
+    match &mut spec.mode {
+        Mode::Replicated { replicas }
+        | Mode::ReplicatedJob {
+            completions: replicas,
+            ..
+        } if !is_scheduled => *replicas = count,
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } | Mode::Global | Mode::GlobalJob => {}
+    }
+}
+
+fn put_if_changed(tx: &mut Transaction<'_>, service: Service) {
+    if tx
+        .view
+        .service(&service.id)
+        .is_none_or(|stored| **stored != service)
+    {
+        tx.put(service);
+    }
+}
