@@ -18,6 +18,7 @@ use std::{
 mod backups;
 mod clients;
 mod cluster;
+mod compose;
 mod containers;
 mod docker;
 mod hosts;
@@ -67,6 +68,7 @@ enum Benchmark {
     Memory,
     Pulls,
     Clients,
+    Compose,
     Network,
     TaskStarts,
     Hosts,
@@ -161,6 +163,7 @@ impl Benchmark {
                 "One node"
             }
             Self::Pulls | Self::Clients => "Images and Docker's client",
+            Self::Compose => "A Compose project on one node",
             Self::Network => "Networks on one node",
             Self::TaskStarts
             | Self::Hosts
@@ -189,6 +192,7 @@ impl Benchmark {
             Self::Stacks => stacks::measure(dist, report).context("stacks"),
             Self::Pulls => pulls::measure(dist, report).context("pulls"),
             Self::Clients => clients::measure(dist, report).context("Docker's clients"),
+            Self::Compose => compose::measure(dist, report).context("Compose"),
             Self::Network => network::measure(dist, report).context("network"),
             Self::Tables => tables::measure(dist, report).context("tables"),
             Self::Memory => memory::measure(dist, report).context("memory"),

@@ -1,6 +1,8 @@
 //! `shoal up` and `down`, targets, short names, `stack logs`, `service run` and `--watch`.
 
+mod compose;
 mod review;
+mod secrets;
 
 use anyhow::{Result, ensure};
 use shoal_tests::{Background, Host, Lan, WAIT_TIMEOUT, cluster, dist, finish, until};

@@ -110,6 +110,7 @@ pub(super) const TARGETS: &[Target] = {
             part("slow-applications", Hosts(Applications, PerCore, &["slow::applications::"])),
             part("slow-backups", Hosts(Clients, PerCore, &["slow::backup_faults::"])),
             part("slow-clients", Hosts(Applications, PerCore, &["slow::clients::", "regular::routes::browser_and_grpc::"])),
+            part("slow-compose", Hosts(Basics, Alone, &["slow::compose_peer::"])),
             part("slow-crashes", Hosts(Clients, PerCore, &["slow::crash::"])),
             part("slow-firewalls", Hosts(Clients, PerCore, &["regular::cluster::encrypted::overlay::firewalls::"])),
             part("slow-plugins", Hosts(Clients, PerCore, &["slow::plugin_faults::"])),

@@ -11,7 +11,7 @@ use super::{
     workload::Writer,
 };
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Latency, text, until};
+use shoal_tests::{Latency, is_running, text, until};
 use std::{
     collections::BTreeMap,
     rc::Rc,
@@ -149,6 +149,7 @@ impl<'a> Operator<'a> {
             Action::BadMigration => self.migrate_broken(role),
             Action::Rollback(index) => self.roll_back(role, index),
             Action::Scale(replicas) => self.scale(role, service, replicas),
+            Action::StopAndStart => self.stop_and_start(role, service),
             Action::Prune => self.prune(role),
             Action::Backup(consistency) => self.back_up(role, service, consistency),
             Action::Restore(kind) => self.restore(role, service, kind),
@@ -290,6 +291,26 @@ impl<'a> Operator<'a> {
             self.model.expected.service_mut(service)?.replicas = replicas;
         }
         Ok(outcome)
+    }
+
+    fn stop_and_start(&self, role: Role, service: &str) -> Result<Outcome> {
+        let service = self.model.expected.service(service)?;
+        let run = |verb: &str| {
+            self.testbed.run(
+                role,
+                &format!("compose -p {STACK} {verb} {}", service.compose_name()),
+            )
+        };
+        if run("stop")?.has_succeeded {
+            let tasks = self
+                .testbed
+                .list(&format!("service ps {}", service.full_name()))?;
+            ensure!(
+                !tasks.iter().any(is_running),
+                "a task runs after the stop: {tasks:?}"
+            );
+        }
+        run("start")
     }
 
     /// Prunes every node. The outcome is a success if any of the commands has succeeded.

@@ -1,0 +1,67 @@
+//! Measures `compose up` and `down` of a small project whose images are present, beside Docker Compose.
+
+use super::{
+    cluster::Cluster,
+    docker::{Peer, timed_with},
+    report::{Better, Figure, Report},
+};
+use anyhow::Result;
+use std::{env, fs, path::Path};
+
+const ROUNDS: usize = 10;
+
+const STEPS: [(&str, &[&str]); 3] = [
+    ("`compose up -d` of three services", &["up", "-d"]),
+    ("`compose up -d` without changes", &["up", "-d"]),
+    ("`compose down`", &["down"]),
+];
+
+pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
+    let (cluster, peer) = (Cluster::with_image(dist)?, Peer::find()?);
+    let image = env::var("SHOAL_BENCH_DOCKER_IMAGE").unwrap_or_else(|_| "busybox".to_owned());
+    let (ours, theirs) = (cluster.dir.join("ours.yaml"), cluster.dir.join("theirs.yaml"));
+    fs::write(&ours, project("image: 'hello:1', command: [stamp]"))?;
+    fs::write(
+        &theirs,
+        project(&format!("image: '{image}', command: [sleep, '999']")),
+    )?;
+    let (mut times, mut ratios) = (STEPS.map(|_| Vec::new()), STEPS.map(|_| Vec::new()));
+    for _ in 0..ROUNDS {
+        for (index, (_, args)) in STEPS.iter().enumerate() {
+            let args = [&["compose", "-p", "shoal-bench", "-f", "-"], *args].concat();
+            let time = timed_with(&mut cluster.shoal(&args), &ours)?;
+            times[index].push(time);
+            if let Some(peer) = &peer {
+                ratios[index].push(time / peer.time_with(&args, &theirs)?);
+            }
+        }
+    }
+    for (((name, _), times), ratios) in STEPS.into_iter().zip(times).zip(ratios) {
+        let figure = |name, unit, samples| Figure {
+            name,
+            unit,
+            better: Better::Less,
+            samples,
+            remark: String::new(),
+        };
+        let relative = format!("{name}, relative to Docker Compose");
+        report.add(figure(name, "ms", times))?;
+        match ratios.is_empty() {
+            true => report.add_unmeasured(&relative)?,
+            false => report.add(figure(&relative, "×", ratios))?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns a project with a volume, in which two services depend on a third.
+fn project(program: &str) -> String {
+    format!(
+        "services:
+  db: {{{program}, stop_signal: SIGKILL, volumes: ['data:/data']}}
+  web: {{{program}, stop_signal: SIGKILL, depends_on: [db]}}
+  mail: {{{program}, stop_signal: SIGKILL, depends_on: [db]}}
+volumes: {{data: {{}}}}
+"
+    )
+}
