@@ -237,4 +237,20 @@ mod tests {
         check(&tree, "/data/link/x", Ok("/run/inside/x"));
         check(&tree, "/etc/resolv.conf", resolv_conf);
     }
+
+    #[test]
+    fn a_new_tmpfs_mount_point_is_writable_for_everyone_unless_it_is_in_a_volume() {
+        let (image, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let tree = MountTree {
+            mounted: vec![
+                ("/".into(), open_path(image.path()).ok()),
+                ("/data".into(), open_path(volume.path()).ok()),
+            ],
+        };
+        for target in ["/var/cache", "/data/cache"] {
+            tree.create_tmpfs_mount_point(Path::new(target));
+        }
+        let modes = ["/var", "/var/cache", "/data/cache"].map(|path| tree.mode(Path::new(path)));
+        assert_eq!(modes, [Some(0o755), Some(0o1777), None]);
+    }
 }

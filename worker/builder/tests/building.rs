@@ -580,16 +580,18 @@ RUN mkdir -p /s/dir && cd /s && chmod 775 dir && echo > a && chmod 4755 a && ln 
 FROM busybox:test
 RUN mkdir -p /app/dir && chmod 700 /app /app/dir
 COPY --from=source --chown=33:34 /s /app
+COPY --from=source --chmod=750 /s/dir /app/made
 USER user:
 WORKDIR /app/own
 USER unknown
 WORKDIR /app/new
 USER $UNSET
 ";
-    let script = "cd /app; stat -c '%n %A %u:%g' . dir own new pipe null; stat -c '%A %h' b";
+    let script = "cd /app; stat -c '%n %A %u:%g' . dir made own new pipe null; stat -c '%A %h' b";
     let expect = [
         ". drwx------ 0:0",
         "dir drwxrwxr-x 33:34",
+        "made drwxr-x--- 0:0",
         "own drwxr-xr-x 1000:0",
         "new drwxr-xr-x 0:0",
         "pipe prw-r--r-- 33:34",
