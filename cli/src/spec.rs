@@ -22,7 +22,7 @@ mod update_flags;
 mod values;
 
 pub(crate) use isolation::IsolationFlags;
-pub(crate) use lists::{CreateLists, UpdateLists, add_mounts, remove_keys};
+pub(crate) use lists::{CreateLists, UpdateLists, add_mounts, read_env_files, remove_keys};
 pub(crate) use log_flags::LogFlags;
 pub(crate) use mounts::parse_volume;
 pub(crate) use names::{random_container_name, random_service_name};

@@ -22,6 +22,9 @@ use tokio::{io::AsyncReadExt, sync::mpsc};
 use tokio_stream::{Stream, StreamExt, wrappers::ReceiverStream};
 use tonic::Status;
 
+/// The exit code after SIGPIPE.
+pub(super) const BROKEN_PIPE: Exit = Exit(141);
+
 /// Number of termination signals (SIGINT, SIGTERM, SIGHUP) after which the client exits regardless of the
 /// program, as in Docker.
 const FORCE_EXIT_SIGNALS: usize = 3;
@@ -112,7 +115,7 @@ impl Session {
                             input = Some(tokio::spawn(forwarding));
                         }
                     }
-                    Some(Response::Stdout(data)) => print_bytes(&data)?,
+                    Some(Response::Stdout(data)) => print_bytes(&data).map_err(as_broken_pipe)?,
                     Some(Response::Stderr(data)) => {
                         let mut stderr = std::io::stderr();
                         stderr
@@ -139,6 +142,14 @@ pub(crate) async fn await_response<T>(
     tokio::select! {
         response = call => Ok(response.map_err(rpc_error)?.into_inner()),
         exit = wait_for_signal() => Err(exit?.into()),
+    }
+}
+
+/// Turns the quiet end after a closed output into a failure, since the program has not finished.
+fn as_broken_pipe(error: Error) -> Error {
+    match error.downcast_ref() {
+        Some(Exit(0)) => BROKEN_PIPE.into(),
+        _ => error,
     }
 }
 

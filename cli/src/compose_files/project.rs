@@ -20,6 +20,14 @@ pub(crate) struct Project {
     pub(crate) skipped_override: Option<String>,
 }
 
+/// The services in a project's files.
+pub(crate) struct Declared {
+    pub(crate) all: BTreeSet<String>,
+    /// Those that have no active profile.
+    pub(crate) inactive: BTreeSet<String>,
+    pub(crate) removes_orphans: bool,
+}
+
 impl Project {
     /// Returns the declared volumes as they would be named in another stack.
     pub(crate) fn volumes_elsewhere(&mut self) -> BTreeSet<String> {
@@ -45,10 +53,18 @@ impl Project {
         Self::read(args, target)
     }
 
-    /// Loads the files without printing their diagnostics. Returns `None` if they have errors.
-    pub(crate) fn peek(&mut self) -> Option<Loaded> {
-        Some(shoal_compose::load(&self.files.options, &mut self.files.files))
-            .filter(|loaded| loaded.stack.is_some())
+    /// Reads the names of the services, without printing diagnostics. Returns `None` if the files are too broken for that.
+    pub(crate) fn peek(&mut self) -> Option<Declared> {
+        let loaded = shoal_compose::load(&self.files.options, &mut self.files.files);
+        Some(Declared {
+            all: loaded.merged_json["services"]
+                .as_object()?
+                .keys()
+                .cloned()
+                .collect(),
+            inactive: loaded.inactive_services,
+            removes_orphans: loaded.remove_orphans,
+        })
     }
 
     fn read(args: &ComposeArgs, target: Option<&str>) -> Result<Self> {

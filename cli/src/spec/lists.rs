@@ -95,18 +95,23 @@ pub(crate) struct CreateLists {
     ulimit: Vec<(String, Ulimit)>,
 }
 
+/// Returns the variables of these files. Unless they are `raw`, they have the quotes and comments of Compose's files.
+pub(crate) fn read_env_files(paths: &[String], raw: bool) -> Result<BTreeMap<String, String>> {
+    let local_env = |name: &str| std::env::var(name).ok();
+    let mut env = BTreeMap::new();
+    for path in paths {
+        let text =
+            read_commented(path, CommentStyle::WholeLines).with_context(|| format!("cannot read {path}"))?;
+        let values = shoal_compose::parse_env_file(&text, raw, &local_env);
+        env.extend(values.map_err(|error| usage(format!("{path}: {error}")))?);
+    }
+    Ok(env)
+}
+
 impl CreateLists {
     /// Returns the variables from `--env-file`. As in `docker run`, values are taken literally.
     pub(crate) fn read_env_files(&self) -> Result<BTreeMap<String, String>> {
-        let local_env = |name: &str| std::env::var(name).ok();
-        let mut env = BTreeMap::new();
-        for path in &self.env_file {
-            let text = read_commented(path, CommentStyle::WholeLines)
-                .with_context(|| format!("cannot read {path}"))?;
-            let values = shoal_compose::parse_env_file(&text, true, &local_env);
-            env.extend(values.map_err(|error| usage(format!("{path}: {error}")))?);
-        }
-        Ok(env)
+        read_env_files(&self.env_file, true)
     }
 
     /// Applies the flags. `local_env` looks up variables that are named without a value.

@@ -21,7 +21,7 @@ use crate::{
     parse::{TreeSize, parse},
     payloads::{self, Payloads},
     reader::{Field, Reader},
-    render::render,
+    render::{render, with_services},
     report::{Diagnostic, Report, Severity},
     service::{self, Build, Scope},
     targets::{self, Target},
@@ -97,6 +97,8 @@ pub struct Options {
     pub skip_interpolation: bool,
     /// Reads `develop.watch`.
     pub watch: bool,
+    /// The services in the merged YAML. It has all of them if this is empty.
+    pub printed_services: BTreeSet<String>,
 }
 
 /// Error from reading a referenced file.
@@ -150,7 +152,7 @@ pub struct Loaded {
     pub implicit_override: Option<String>,
     /// Whether `COMPOSE_REMOVE_ORPHANS` asks to remove the services that the files no longer define.
     pub remove_orphans: bool,
-    /// The services that are left out because none of their profiles is active.
+    /// The services that are left out because none of their profiles is active. They are known despite most errors.
     pub inactive_services: BTreeSet<String>,
     /// The profiles of each service that has any.
     pub profiles: BTreeMap<String, Vec<String>>,
@@ -198,7 +200,10 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
         if let Some(name) = selection.name.as_ref().filter(|_| !options.skip_interpolation) {
             set_name(&mut tree, name, options.name.is_none());
         }
-        loaded.merged = render(&tree, !options.skip_interpolation);
+        loaded.merged = render(
+            &with_services(&tree, &options.printed_services),
+            !options.skip_interpolation,
+        );
         loaded.merged_json = crate::render::to_json(&tree);
         // Without interpolation, values still contain `${…}`, so no stack can be built from them.
         if !options.skip_interpolation {
@@ -422,7 +427,7 @@ fn read_stack(
     stack.backups = backups::of_stack(reader, fields.get(keys::EXTENSION), &volumes, scope.backup_hooks);
     loaded.project_binds = project_binds.take();
     loaded.writable_binds = writable_binds.take();
-    classify(&services, &volumes, &stack, loaded);
+    classify(&services, &volumes, selection, loaded);
     loaded.pull_policies = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
     loaded.never_pulled = service::pull_policy::never_pulled(&loaded.pull_policies, &stack);
     links::add_container_aliases(reader, &services, &mut stack);
@@ -451,7 +456,7 @@ fn read_stack(
 fn classify(
     services: &[(&str, Field<'_>)],
     volumes: &BTreeMap<String, volumes::Volume>,
-    stack: &StackSpec,
+    selection: &Selection,
     loaded: &mut Loaded,
 ) {
     loaded.own_volumes = volumes
@@ -463,8 +468,6 @@ fn classify(
         .values()
         .filter_map(|it| Some((it.name.clone(), it.mirror?)))
         .collect();
-    let names = services.iter().map(|(name, _)| (*name).to_owned());
-    loaded.inactive_services = names.filter(|name| !stack.services.contains_key(name)).collect();
     loaded.with_update_config = service::with_any(services, &["deploy.update_config"]);
     loaded.with_restart = service::with_any(services, &["restart", "deploy.restart_policy"]);
     // Invalid profiles have been reported already.
@@ -480,6 +483,11 @@ fn classify(
             ))
         })
         .collect();
+    let inactive = loaded
+        .profiles
+        .iter()
+        .filter(|(_, own)| !service::is_selected(own, &selection.profiles));
+    loaded.inactive_services = inactive.map(|(name, _)| name.clone()).collect();
 }
 
 /// Reads the active services. Returns `None` once they exceed `MAX_SERVICES_BYTES`.

@@ -5,6 +5,7 @@
 //! expanded and top-level extensions (`x-…`) are omitted.
 
 use crate::tree::{Node, Value};
+use std::{borrow::Cow, collections::BTreeSet};
 
 /// Renders the tree. If `interpolated`, dollar signs are literal and get escaped.
 pub(crate) fn render(root: &Node, interpolated: bool) -> String {
@@ -16,6 +17,19 @@ pub(crate) fn render(root: &Node, interpolated: bool) -> String {
         write_mapping(&mut out, root, 0);
     }
     if interpolated { out.replace('$', "$$") } else { out }
+}
+
+/// Returns the tree with only these services, or with all if there are no names.
+pub(crate) fn with_services<'a>(root: &'a Node, names: &BTreeSet<String>) -> Cow<'a, Node> {
+    let mut root = Cow::Borrowed(root);
+    if !names.is_empty()
+        && let Value::Mapping(sections) = &mut root.to_mut().value
+        && let Some(section) = sections.iter_mut().find(|section| section.key == "services")
+        && let Value::Mapping(services) = &mut section.value.value
+    {
+        services.retain(|service| names.contains(&service.key));
+    }
+    root
 }
 
 /// Converts the tree to JSON. An unquoted scalar becomes a boolean or a number if that keeps its spelling.

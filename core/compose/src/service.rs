@@ -135,10 +135,12 @@ fn is_active(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> b
         return true;
     };
     let listed = Field::new(profiles, format!("{}.profiles", field.path));
-    let profiles = reader.texts(&listed);
-    profiles.is_empty()
-        || scope.profiles.contains("*")
-        || profiles.iter().any(|name| scope.profiles.contains(name))
+    is_selected(&reader.texts(&listed), scope.profiles)
+}
+
+/// Returns whether a service with these profiles is active.
+pub(crate) fn is_selected(own: &[String], active: &BTreeSet<String>) -> bool {
+    own.is_empty() || active.contains("*") || own.iter().any(|name| active.contains(name))
 }
 
 fn read_other_key<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str, field: &Field<'a>) {

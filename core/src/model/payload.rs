@@ -48,6 +48,16 @@ pub struct PayloadSpec {
     pub template: bool,
 }
 
+impl PayloadSpec {
+    /// The label of a secret that the cluster has generated.
+    pub const GENERATED: &str = "shoal.generated";
+
+    /// Returns whether only a request that names it may remove it, because nobody else has its content.
+    pub fn is_generated(&self) -> bool {
+        self.labels.contains_key(Self::GENERATED)
+    }
+}
+
 /// Identifies one version of a payload.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PayloadKey {

@@ -177,9 +177,10 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     }
     let in_use = payload::in_use(&tx.view);
     for payload in own_payloads(tx.base(), &stack.id) {
-        // A secret or config is kept if other services use it, or if the file declares it as external.
+        // A secret or config is kept if other services use it, if it is generated, or if the file declares it as external.
         let external = StackPayload::External(payload.spec.name.clone());
         if !in_use.contains(&payload.id)
+            && !payload.spec.is_generated()
             && !stack
                 .spec
                 .payloads(payload.spec.kind)

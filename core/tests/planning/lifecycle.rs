@@ -163,7 +163,7 @@ fn a_secret_is_generated_once_and_outlives_its_stack() {
             1,
             DeployOptions {
                 generated,
-                ..DeployOptions::default()
+                ..DeployOptions::pruning(true)
             },
         );
         world
@@ -181,5 +181,6 @@ fn a_secret_is_generated_once_and_outlives_its_stack() {
         .unwrap();
     run(&mut world);
     assert!(world.view().service_by_name("shop_web").is_none());
-    assert_eq!(generate(&mut world, "third"), first);
+    let third = generate(&mut world, "third");
+    assert_eq!((&third.id, third.version), (&first.id, first.version));
 }

@@ -57,6 +57,8 @@ fn next_deploy_retries_only_a_failed_migration() {
 #[test]
 fn a_task_that_waited_on_a_lost_node_is_replaced_without_a_restart_policy() {
     let mut world = cluster();
+    add_node(&mut world, "n2");
+    add_node(&mut world, "n3");
     let mut spec = shop(1, ONE, StartCondition::Completed);
     spec.services.get_mut("web").unwrap().task.restart.condition = RestartCondition::None;
     apply(&mut world, &Request::DeployStack { spec, prune: true });

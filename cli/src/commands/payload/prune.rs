@@ -35,7 +35,9 @@ pub(super) async fn run<N: PayloadType>(client: &Client, args: PruneArgs<N>) -> 
     let mut payloads = list_payloads(&connection, N::KIND).await?;
     payloads.retain(|summary| {
         let labels = &summary.payload.spec.labels;
-        summary.is_unused() && filter.accepts(|_, value| label_matches(labels, value))
+        summary.is_unused()
+            && !summary.payload.spec.is_generated()
+            && filter.accepts(|_, value| label_matches(labels, value))
     });
     let mut failures = Failures::default();
     let mut text = String::new();

@@ -11,7 +11,6 @@ use crate::{
     },
     complete::{Names, names},
     connect::Connection,
-    failure::Exit,
     output::{note_line, print},
     response::rpc_error,
     spec::{Pair, parse_pair},
@@ -19,9 +18,6 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
-
-/// The exit code after SIGPIPE.
-const BROKEN_PIPE: Exit = Exit(141);
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RunArgs {
@@ -87,7 +83,7 @@ pub(crate) async fn follow_run(
         Ok(task) => match Box::pin(attach_to_task(&connection, task, options, true)).await {
             Ok(SessionEnd::Exited(exit)) => session::exit_result(&exit),
             // The reader of the output has left. The run ends as a local command would.
-            Err(error) if matches!(error.downcast_ref(), Some(Exit(0))) => Err(BROKEN_PIPE.into()),
+            Err(error) if error.downcast_ref() == Some(&session::BROKEN_PIPE) => Err(error),
             end => {
                 note_line(&format!(
                     "shoal: {name} may still be running. `shoal service logs` and `ps` show its result, and `rm` removes it."

@@ -503,7 +503,8 @@ mod tests {
         );
         assert_eq!(
             check("shop:1", "mail").unwrap_err(),
-            "services mail and web build different images under the name shop:1"
+            "services mail and web build different images under the name shop:1\n\
+             Give each its own `image`, or keep only one `build`."
         );
     }
 }

@@ -128,14 +128,13 @@ impl Destination {
     /// Returns the deployed services among the named ones. Without names, those of the active profiles are meant.
     pub(super) async fn select(&mut self, names: &[String]) -> Result<Vec<Service>> {
         let mut services = self.services().await?;
-        let loaded = self.project.as_mut().and_then(Project::peek);
-        let active = loaded.as_ref().and_then(|loaded| loaded.stack.as_ref());
-        let is_active = |name: &str| active.is_none_or(|stack| stack.services.contains_key(name));
+        let declared = self.project.as_mut().and_then(Project::peek);
+        let is_active = |name: &str| {
+            let mut declared = declared.iter();
+            declared.all(|declared| declared.all.contains(name) && !declared.inactive.contains(name))
+        };
         for name in names {
-            let is_known = (active.is_some() && is_active(name))
-                || loaded
-                    .iter()
-                    .any(|loaded| loaded.inactive_services.contains(name))
+            let is_known = declared.iter().any(|declared| declared.all.contains(name))
                 || services
                     .iter()
                     .any(|service| self.short_name(&service.spec.name) == name);

@@ -7,7 +7,7 @@ use super::{
     up::Conventions,
 };
 use crate::{
-    commands::{node::list_nodes, request_id},
+    commands::node::list_nodes,
     failure::{Exit, Failures},
     output::note_line,
     response::rpc_error,
@@ -16,7 +16,7 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use shoal_api::v1;
 use shoal_compose::Loaded;
-use shoal_core::model::{MountSource, RUN_OF, Service, kept_files};
+use shoal_core::model::{MountSource, RUN_OF, Service, ServiceSpec, kept_files};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -29,7 +29,7 @@ pub(crate) struct DownArgs {
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct DownOptions {
-    /// Also remove the anonymous volumes, the generated secrets, and the volumes that the file declares, except external ones
+    /// Also remove the anonymous volumes of the services, and their volumes that the file declares, except external ones
     #[arg(short, long, alias = "volume")]
     volumes: bool,
     /// Also remove services that are not in the Compose file, which `shoal down` always does
@@ -44,11 +44,18 @@ pub(crate) struct DownOptions {
     /// Do not ask before removing volumes from servers, or another folder's stack
     #[arg(long)]
     force: bool,
-    /// Services to remove, with those that depend on them (default: all)
+    /// Services to remove (default: all)
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
     #[arg(skip)]
     pub(super) conventions: Conventions,
+}
+
+impl DownOptions {
+    /// Returns whether the command covers the whole stack, whatever the file and its profiles say.
+    fn is_whole(&self) -> bool {
+        self.services.is_empty() && self.conventions == Conventions::Shoal
+    }
 }
 
 pub(crate) async fn run(client: &Client, args: DownArgs) -> Result<()> {
@@ -66,13 +73,20 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
         "only administrators may remove volumes: omit --volumes"
     );
     let needs_files = options.volumes || options.rmi.is_some();
-    let loaded = needs_files
-        .then(|| destination.project()?.files.load())
-        .transpose()?
-        .unwrap_or_default();
+    let load = || {
+        let files = &mut destination.project()?.files;
+        files.activate(&Vec::from_iter(options.services.iter().map(String::as_str)));
+        files.load()
+    };
+    let loaded = needs_files.then(load).transpose()?.unwrap_or_default();
     let (removed, kept) = choose(&mut destination, options).await?;
     let volumes = match options.volumes {
-        true => confirmed_volumes(&mut destination, &loaded, &kept, options.force)?,
+        true => confirmed_volumes(
+            &mut destination,
+            declared_volumes(&loaded, options),
+            &kept,
+            options.force,
+        )?,
         false => BTreeSet::new(),
     };
     if options.timeout.is_some() || !kept.is_empty() {
@@ -91,14 +105,12 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
     }
     let mut failures = Failures::default();
     if options.volumes {
-        // A password is of no use without its database, but the database is lost without the password.
-        if failures
-            .record(remove_volumes(&destination, &volumes, &removed).await)
-            .is_some()
-            && volumes == loaded.own_volumes
-            && kept.is_empty()
-        {
-            failures.record(remove_secrets(&destination, &loaded.generated_secrets).await);
+        failures.record(remove_volumes(&destination, &volumes, &removed).await);
+        // Backups, bound folders and other stacks may still need the password.
+        for name in &loaded.generated_secrets {
+            note_line(&format!(
+                "Keeping the generated secret {name}; `shoal secret rm` removes it"
+            ));
         }
     }
     if let Some(which) = &options.rmi {
@@ -151,35 +163,17 @@ async fn choose(
     options: &DownOptions,
 ) -> Result<(Vec<Service>, Vec<Service>)> {
     let all = destination.services().await?;
-    if options.services.is_empty() && options.conventions == Conventions::Shoal {
+    if options.is_whole() {
         return Ok((all, Vec::new()));
     }
     let chosen = destination.select(&options.services).await?;
-    let mut names = BTreeSet::from_iter(chosen.into_iter().map(|service| service.spec.name));
-    let needs = |service: &Service, names: &BTreeSet<String>| {
-        service
-            .spec
-            .depends_on
-            .iter()
-            .any(|other| names.contains(&other.service))
-    };
-    while let Some(dependent) = all.iter().find(|service| {
-        !options.services.is_empty() && !names.contains(&service.spec.name) && needs(service, &names)
-    }) {
-        names.insert(dependent.spec.name.clone());
-    }
-    let loaded = destination.project.as_mut().and_then(|project| project.peek());
+    let names = BTreeSet::from_iter(chosen.into_iter().map(|service| service.spec.name));
+    let declared = destination.project.as_mut().and_then(|project| project.peek());
     let is_orphan = |service: &Service| {
         let name = destination.short_name(&service.spec.name);
-        loaded.iter().all(|loaded| {
-            !loaded.inactive_services.contains(name)
-                && loaded
-                    .stack
-                    .iter()
-                    .all(|stack| !stack.services.contains_key(name))
-        })
+        declared.iter().any(|declared| !declared.all.contains(name))
     };
-    let removes_orphans = options.remove_orphans || loaded.iter().any(|loaded| loaded.remove_orphans);
+    let removes_orphans = options.remove_orphans || declared.iter().any(|declared| declared.removes_orphans);
     Ok(all
         .into_iter()
         .partition(|service| match service.spec.labels.get(RUN_OF) {
@@ -188,21 +182,38 @@ async fn choose(
         }))
 }
 
-/// Returns the declared volumes that no remaining service mounts, after asking where that is needed.
+/// Returns the declared volumes of the services that the command covers, whether or not these are deployed.
+fn declared_volumes(loaded: &Loaded, options: &DownOptions) -> BTreeSet<String> {
+    if options.is_whole() {
+        return loaded.own_volumes.clone();
+    }
+    let services = loaded.stack.iter().flat_map(|stack| &stack.services);
+    let covered = services.filter(|(name, _)| options.services.is_empty() || options.services.contains(name));
+    let mounted = covered.flat_map(|(_, spec)| volumes_of(spec));
+    mounted
+        .filter(|name| loaded.own_volumes.contains(*name))
+        .cloned()
+        .collect()
+}
+
+fn volumes_of(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
+    let mounts = spec.task.container.mounts.iter();
+    mounts.filter_map(|mount| match &mount.source {
+        MountSource::Volume { name, .. } => name.as_ref(),
+        _ => None,
+    })
+}
+
+/// Returns those of the volumes that no remaining service mounts, after asking where that is needed.
 fn confirmed_volumes(
     destination: &mut Destination,
-    loaded: &Loaded,
+    mut volumes: BTreeSet<String>,
     kept: &[Service],
     force: bool,
 ) -> Result<BTreeSet<String>> {
-    let (mut volumes, is_dev) = (loaded.own_volumes.clone(), destination.is_dev);
-    for mount in kept
-        .iter()
-        .flat_map(|service| &service.spec.task.container.mounts)
-    {
-        if let MountSource::Volume { name: Some(name), .. } = &mount.source {
-            volumes.remove(name);
-        }
+    let is_dev = destination.is_dev;
+    for name in kept.iter().flat_map(|service| volumes_of(&service.spec)) {
+        volumes.remove(name);
     }
     let shared = destination.project()?.volumes_elsewhere();
     for name in volumes.extract_if(.., |name| !is_dev && shared.contains(name)) {
@@ -240,25 +251,6 @@ pub(super) async fn remove_stack(destination: &Destination) -> Result<()> {
     match name.filter(|name| *name == destination.stack) {
         Some(name) => super::rm::remove_and_wait(&destination.client, &name).await?,
         None => note_line("The stack is not deployed."),
-    }
-    Ok(())
-}
-
-async fn remove_secrets(destination: &Destination, names: &BTreeSet<String>) -> Result<()> {
-    for name in names {
-        // The backups of a server's volumes still need the password, and other stacks may use one with a fixed name.
-        if !destination.is_dev || !name.starts_with(&format!("{}_", destination.stack)) {
-            note_line(&format!(
-                "Keeping the generated secret {name}; `shoal secret rm` removes it"
-            ));
-            continue;
-        }
-        let request = v1::RemovePayloadRequest {
-            kind: v1::PayloadKind::Secret.into(),
-            reference: name.clone(),
-            request_id: request_id(),
-        };
-        ignore_missing(destination.connection.payloads().remove_payload(request).await)?;
     }
     Ok(())
 }

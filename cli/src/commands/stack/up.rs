@@ -232,9 +232,25 @@ pub(super) async fn services_named(
 /// Prints the logs until the containers have exited, or until a signal or an exit stops them.
 async fn attach(destination: &Destination, services: &[Service], options: &UpOptions) -> Result<()> {
     let (connection, timeout) = (&destination.connection, options.timeout);
+    // The exit code of a former run says nothing about a service that this command never gets to start.
+    let before = ProjectState::read(destination).await?;
+    let tasks = services.iter().flat_map(|service| before.tasks(&service.id));
+    let earlier = BTreeSet::from_iter(
+        tasks
+            .filter(|task| !task.is_wanted() && (task.dismissed || before.is_outdated(task)))
+            .map(|task| task.id.clone()),
+    );
     let ended = async {
-        startup::wait(destination, services, Goal::Started).await?;
-        watch_until(connection, services, |state| Ok(exit_code(state, options))).await
+        let aborted = watch_until(connection, services, |state| Ok(aborting_exit(state, options)));
+        tokio::select! {
+            code = aborted => return code,
+            started = startup::wait(destination, services, Goal::Started) => started?,
+        }
+        let examine = |state: &ProjectState| {
+            let has_finished = state.services().all(|service| state.has_finished(service));
+            Ok(aborting_exit(state, options).or(has_finished.then_some(0)))
+        };
+        watch_until(connection, services, examine).await
     };
     let work = async {
         let code = tokio::select! {
@@ -261,19 +277,19 @@ async fn attach(destination: &Destination, services: &[Service], options: &UpOpt
             Some(destination.short_name(&service.spec.name)) == options.exit_code_from.as_deref()
         });
         let code = named.map_or(code, |service| {
-            let mut codes = state
-                .containers(&service.id)
-                .into_iter()
-                .map(|container| container.exit_code().unwrap_or(1));
-            codes.next().unwrap_or(1)
+            let containers = state.containers(&service.id);
+            let first = containers
+                .first()
+                .filter(|container| !earlier.contains(&container.task.id));
+            first.and_then(|container| container.exit_code()).unwrap_or(1)
         });
         Exit::check(code)
     };
     logs::follow(destination, options, work).await
 }
 
-/// Returns an exit code once the command has to end: that of the container which aborts it, or 0 if all have exited.
-fn exit_code(state: &ProjectState, options: &UpOptions) -> Option<i32> {
+/// Returns the exit code of a container that aborts the command.
+fn aborting_exit(state: &ProjectState, options: &UpOptions) -> Option<i32> {
     // The end of a migration is what lets the other services start.
     let servers = state.services().filter(|service| {
         !state.is_awaited(service)
@@ -283,11 +299,7 @@ fn exit_code(state: &ProjectState, options: &UpOptions) -> Option<i32> {
                 .is_some_and(|name| service.spec.name.ends_with(&format!("_{name}")))
     });
     let mut exits = servers.flat_map(|service| state.exits_since(&service.id, options.started_at));
-    let first = exits.find(|code| options.aborts() && (*code != 0 || !options.abort_on_container_failure));
-    first.or(state
-        .services()
-        .all(|service| state.has_finished(service))
-        .then_some(0))
+    exits.find(|code| options.aborts() && (*code != 0 || !options.abort_on_container_failure))
 }
 
 async fn watch(mut destination: Destination, options: UpOptions) -> Result<()> {

@@ -20,9 +20,9 @@ use crate::{
 use anyhow::{Result, anyhow, ensure};
 use files::WatchedFiles;
 use shoal_compose::{Loaded, WatchAction, WatchRule};
-use shoal_core::model::{Hook, TaskId};
+use shoal_core::model::{Hook, Slot, Task, TaskId};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -46,6 +46,8 @@ struct ActiveRule {
     synced: BTreeSet<TaskId>,
     /// The tasks whose copy has failed. The next change retries it.
     failed: BTreeSet<TaskId>,
+    /// The replicas and revisions in which each path has been removed. Doing it again would delete the program's new files.
+    removals: BTreeMap<PathBuf, BTreeSet<(Slot, u64)>>,
 }
 
 impl Watcher {
@@ -148,6 +150,7 @@ impl ActiveRule {
             files,
             synced: BTreeSet::new(),
             failed: BTreeSet::new(),
+            removals: BTreeMap::new(),
         })
     }
 
@@ -156,6 +159,9 @@ impl ActiveRule {
         let copies = self.rule.action != WatchAction::Restart;
         self.changed.extend(changes.iter().filter(|_| copies).cloned());
         self.failed.retain(|_| changes.is_empty());
+        for path in &changes {
+            self.removals.remove(&self.target(path));
+        }
         if changes.is_empty() && self.changed.is_empty() {
             return Ok(());
         }
@@ -191,8 +197,9 @@ impl ActiveRule {
                     &changes
                 } else {
                     &self.changed
-                };
-                match tolerate(self.copy(&destination.client, id.as_str(), paths).await)? {
+                }
+                .clone();
+                match tolerate(self.copy(&destination.client, container.task, &paths).await)? {
                     true => self.synced.insert(id.clone()),
                     false => self.failed.insert(id.clone()),
                 };
@@ -235,11 +242,18 @@ impl ActiveRule {
         Ok(removed)
     }
 
-    async fn copy(&self, client: &Client, task: &str, paths: &BTreeSet<PathBuf>) -> Result<()> {
+    async fn copy(&mut self, client: &Client, task: &Task, paths: &BTreeSet<PathBuf>) -> Result<()> {
         if paths.is_empty() || self.rule.action == WatchAction::Restart {
             return Ok(());
         }
-        let removed = self.upload(client, task, paths).await?;
+        let (layer, task) = ((task.slot.clone(), task.revision), task.id.as_str());
+        let mut removed = self.upload(client, task, paths).await?;
+        removed.retain(|path| {
+            self.removals
+                .entry(path.clone())
+                .or_default()
+                .insert(layer.clone())
+        });
         for chunk in removed.chunks(REMOVALS_PER_COMMAND) {
             let command = ["rm", "-rf"]
                 .map(str::to_owned)

@@ -93,14 +93,18 @@ impl Deploy<'_> {
         self.options.starts_ended && tx.version >= format::STOPPED_SERVICES
     }
 
-    /// Creates the generated secrets that do not exist. The spec declares them as external, so they outlive the stack.
+    /// Creates the generated secrets that do not exist. They outlive the stack.
     pub(super) fn generate_secrets(&self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         for (name, content) in &self.options.generated {
             if tx.view.payload_by_name(PayloadKind::Secret, name).is_none() {
                 let spec = PayloadSpec {
                     kind: PayloadKind::Secret,
                     name: name.clone(),
-                    labels: [(STACK_LABEL.to_owned(), self.spec.name.clone())].into(),
+                    labels: [
+                        (STACK_LABEL.to_owned(), self.spec.name.clone()),
+                        (PayloadSpec::GENERATED.to_owned(), "true".to_owned()),
+                    ]
+                    .into(),
                     template: false,
                 };
                 Rejection::from_field_errors(validate::payload(&spec, Some(content))).map_or(Ok(()), Err)?;

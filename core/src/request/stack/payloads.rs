@@ -82,7 +82,8 @@ impl Deploy<'_> {
         let named: BTreeSet<_> = declared.collect();
         let in_use = payload::in_use(&tx.view);
         for payload in own_payloads(tx.base(), self.id) {
-            if !named.contains(&(payload.spec.kind, &payload.spec.name)) && !in_use.contains(&payload.id) {
+            let is_needed = in_use.contains(&payload.id) || payload.spec.is_generated();
+            if !named.contains(&(payload.spec.kind, &payload.spec.name)) && !is_needed {
                 payload::delete(tx, &payload);
             }
         }

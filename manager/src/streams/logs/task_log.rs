@@ -108,7 +108,7 @@ impl TaskLog {
         // later stream are new.
         self.options.tail = None;
         while let Some(mut lines) = stream.next_lines().await? {
-            if self.options.follow {
+            if self.options.follow || self.cursor.is_some() {
                 lines.retain(|line| tracker.accept(line));
                 self.cursor = tracker.cursor();
             }

@@ -169,7 +169,11 @@ fn a_watch_rule_touches_only_its_service_and_survives_broken_code() -> Result<()
     let host = laptop(WATCHED)?;
     let program = |version: &str| format!("echo 'echo {version} >/version; exec sleep 999' >src/main");
     host.write_file("/srv/My Shop/Dockerfile", "FROM busybox:1\nCOPY src /src\n")?;
-    expect(&host, &format!("mkdir src; {}", program("one")), &[])?;
+    expect(
+        &host,
+        &format!("mkdir src; touch src/old; {}", program("one")),
+        &[],
+    )?;
     let watcher = Background(command(&host, "exec shoal compose watch >watch.log 2>&1").spawn()?);
     expect_soon(
         &host,
@@ -177,6 +181,10 @@ fn a_watch_rule_touches_only_its_service_and_survives_broken_code() -> Result<()
         "Watching for changes",
     )?;
     let other = host.running("shop_other", 1)?;
+    // A removal is not repeated, since the program may have written to that path since.
+    expect(&host, "rm src/old", &[])?;
+    expect_soon(&host, "cat watch.log", "Restarting service")?;
+    expect_soon(&host, "shoal exec web sh -c 'echo mine | tee /src/old'", "mine")?;
     expect(
         &host,
         "sed -i s/first/second/ compose.yaml; echo 'exit 1' >src/main",
@@ -185,8 +193,91 @@ fn a_watch_rule_touches_only_its_service_and_survives_broken_code() -> Result<()
     expect_soon(&host, STATES, "web=exited.")?;
     expect(&host, &program("two"), &[])?;
     expect_soon(&host, "shoal exec web cat /version", "two")?;
+    expect(&host, "shoal exec web cat /src/old", &["mine"])?;
     assert_eq!(host.running("shop_other", 1)?, other);
     drop(watcher);
+    host.finish()
+}
+
+#[test]
+fn down_removes_only_the_containers_and_volumes_of_the_services_that_it_covers() -> Result<()> {
+    let host = laptop(
+        r#"x-idle: &idle {image: 'busybox:1', init: true, command: sleep 999}
+services:
+  db: {<<: *idle, volumes: ['db:/data']}
+  web: {<<: *idle, volumes: ['web:/data'], depends_on: [db], env_file: ['${WEB_FILE:-out/runs}']}
+  tool: {<<: *idle, volumes: ['tool:/data'], profiles: [tools]}
+volumes: {db: {}, web: {}, tool: {}}
+"#,
+    )?;
+    let volumes = "echo volumes: $(shoal volume ls -q | sed 's/.*_//' | sort).";
+    for (command, query, part) in [
+        (
+            "shoal compose --profile tools up -d; shoal compose down db",
+            STATES,
+            "tool=running web=running.",
+        ),
+        (
+            "WEB_FILE=missing shoal compose down",
+            "echo $(shoal compose --profile tools ps --services).",
+            "tool.",
+        ),
+        (
+            "shoal compose down tool; shoal compose down -v web",
+            volumes,
+            "volumes: db tool.",
+        ),
+        ("shoal compose down -v", volumes, "volumes: tool."),
+        ("shoal down -v", volumes, "volumes: ."),
+    ] {
+        expect(&host, &format!("{command}; {query}"), &[part])?;
+    }
+    host.finish()
+}
+
+#[test]
+fn up_and_exec_fail_for_what_has_not_happened_and_print_each_line_once() -> Result<()> {
+    let host = laptop(
+        r#"x-box: &box {image: 'busybox:1', init: true}
+services:
+  idle: {<<: *box, command: sleep 999}
+  slow: {<<: *box, command: sleep 999, healthcheck: {test: 'false', start_period: 1h}}
+  test: {<<: *box, command: 'true', depends_on: {slow: {condition: service_healthy}}}
+  crash: {<<: *box, command: sh -c 'echo line; sleep 2; echo line; echo line; exit 3'}
+"#,
+    )?;
+    for (script, part) in [
+        (
+            "echo lines: $(shoal compose up crash | grep -c line).",
+            "lines: 3.",
+        ),
+        (
+            "shoal compose up --exit-code-from test test crash || echo code $?.",
+            "code 1.",
+        ),
+        (
+            "shoal compose scale idle=2; shoal compose up -d --no-recreate idle; echo ids: $(shoal compose ps -q idle | wc -l).",
+            "ids: 1.",
+        ),
+        (
+            "{ shoal compose exec idle yes || echo code $? >&2; } | head -1",
+            "code 141",
+        ),
+        (
+            "shoal compose pause idle; ! shoal compose up -d idle; shoal compose unpause idle",
+            "is paused",
+        ),
+        (
+            "echo A=b >env; shoal compose run --env-from-file env idle env",
+            "A=b",
+        ),
+        (
+            "echo images: $(shoal compose config test | grep -c image:).",
+            "images: 2.",
+        ),
+    ] {
+        expect(&host, script, &[part])?;
+    }
     host.finish()
 }
 

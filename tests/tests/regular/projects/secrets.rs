@@ -64,8 +64,8 @@ fn a_generated_password_reaches_only_the_container_and_a_new_version_replaces_it
     })?;
     expect(
         &host,
-        "shoal compose down -v; echo secrets: $(shoal secret ls -q).",
-        &["secrets: ."],
+        "shoal compose down -v; shoal secret prune --force; echo secrets: $(shoal secret ls -q | wc -l).",
+        &["Keeping the generated secret", "secrets: 1."],
     )?;
     host.finish()
 }

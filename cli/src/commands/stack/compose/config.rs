@@ -6,7 +6,6 @@ use crate::{
         stack::{destination::ProjectArgs, up::deployment::select},
     },
     compose_files::Project,
-    failure::usage,
     output::print,
 };
 use anyhow::{Context, Result};
@@ -44,7 +43,7 @@ pub(super) struct ConfigArgs {
     /// Print the images of the active services
     #[arg(long, group = "list")]
     images: bool,
-    /// Services to print with their dependencies, in a list or as JSON (default: all)
+    /// Services to print with their dependencies (default: all)
     #[arg(value_name = "SERVICE", conflicts_with = "no_interpolate")]
     names: Vec<String>,
 }
@@ -53,7 +52,12 @@ pub(super) fn run(client: &Client, project: &ProjectArgs, args: &ConfigArgs) -> 
     let mut files = Project::find(&project.compose(), client.host.to.as_deref())?.files;
     files.activate(&Vec::from_iter(args.names.iter().map(String::as_str)));
     files.options.skip_interpolation = args.no_interpolate;
-    let text = render(&files.load()?, args)?;
+    let mut loaded = files.load()?;
+    if let Some(spec) = loaded.stack.as_ref().filter(|_| !args.names.is_empty()) {
+        files.options.printed_services = select(spec, &args.names, true)?;
+        loaded = files.load()?;
+    }
+    let text = render(&loaded, args)?;
     match &args.output {
         _ if args.quiet => Ok(()),
         Some(path) => std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display())),
@@ -92,10 +96,7 @@ fn render(loaded: &Loaded, args: &ConfigArgs) -> Result<String> {
         return Ok(names.into_iter().map(|name| name + "\n").collect());
     }
     if args.format == "yaml" {
-        return match args.names.is_empty() {
-            true => Ok(loaded.merged.clone()),
-            false => Err(usage("a part of the file can be printed only with --format json")),
-        };
+        return Ok(loaded.merged.clone());
     }
     tree["name"] = json!(loaded.name);
     if let Some(services) = tree["services"].as_object_mut().filter(|_| !args.no_interpolate) {

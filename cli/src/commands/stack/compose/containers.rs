@@ -78,7 +78,7 @@ impl ProjectState {
         self.services.values()
     }
 
-    pub(super) fn tasks(&self, service: &ServiceId) -> impl Iterator<Item = &Task> {
+    pub(in crate::commands::stack) fn tasks(&self, service: &ServiceId) -> impl Iterator<Item = &Task> {
         self.tasks.get(service).into_iter().flat_map(BTreeMap::values)
     }
 
@@ -125,6 +125,12 @@ impl ProjectState {
             .filter(|task| task.status.wall >= since || is_latest(task))
             .map(|task| task.status.exit_code.unwrap_or(1))
             .collect()
+    }
+
+    /// Returns whether the task belongs to an earlier revision of its service.
+    pub(in crate::commands::stack) fn is_outdated(&self, task: &Task) -> bool {
+        let service = self.services.get(&task.service);
+        service.is_some_and(|service| service.revision != task.revision)
     }
 
     /// Returns whether another of the services waits for this one to complete.
@@ -203,6 +209,11 @@ impl Container<'_> {
         self.is_current()
             && self.task.status.state.is_terminal()
             && (is_done || restart::is_final(&self.service.spec.task.restart, self.task))
+    }
+
+    /// Returns whether the process runs, and no health check vouches for it.
+    pub(super) fn is_unchecked(&self) -> bool {
+        self.state() == State::Running && self.health().is_empty()
     }
 
     /// Returns whether no deploy, stop or start has outdated the task.

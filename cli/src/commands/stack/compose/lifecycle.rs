@@ -271,7 +271,7 @@ pub(in crate::commands::stack) async fn start_in_order(
     startup::wait(destination, services, Goal::Started).await
 }
 
-/// Starts the services without waiting, and scales those of them that `scales` names.
+/// Starts the services without waiting, and scales them.
 pub(in crate::commands::stack) async fn start_as_deployed(
     destination: &Destination,
     services: &[Service],
@@ -284,16 +284,7 @@ pub(in crate::commands::stack) async fn start_as_deployed(
         StopOptions::default(),
     )
     .await?;
-    let is_included = |scale: &&v1::Scale| {
-        services
-            .iter()
-            .any(|service| destination.short_name(&service.spec.name) == scale.reference)
-    };
-    set_replicas(
-        destination,
-        &Vec::from_iter(scales.iter().filter(is_included).cloned()),
-    )
-    .await
+    set_replicas(destination, scales).await
 }
 
 pub(in crate::commands::stack) async fn restart_now(

@@ -13,13 +13,15 @@ use crate::{
     connect::Connection,
     failure::usage,
     output::{Column, Format, ListArgs, Listing, print},
+    response::rpc_error,
     units::{ago, docker_time, human_duration, human_size, since},
     view::{ellipsis, format_labels},
 };
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::ValueEnum;
 use serde_json::{Value, json};
-use shoal_core::model::{MountSource, PublishedPort, RUN_OF, Service, short_container_id};
+use shoal_api::v1;
+use shoal_core::model::{MountSource, PublishedPort, RUN_OF, Revision, Service, short_container_id};
 use std::collections::{BTreeMap, BTreeSet};
 
 const CONTAINER_COLUMNS: &[Column] = &[
@@ -143,7 +145,14 @@ pub(super) async fn images(mut destination: Destination, args: &ImagesArgs) -> R
     let (mut rows, mut ids) = (Vec::new(), BTreeSet::new());
     let is_json = matches!(args.list.format, Some(Format::Json));
     for container in state.containers_of(&services) {
-        let spec = &container.service.spec.task.container;
+        // The container may be older than the service's spec.
+        let request = v1::GetTaskRequest {
+            reference: container.task.id.to_string(),
+        };
+        let response = destination.connection.control().get_task(request).await;
+        let revision = response.map_err(rpc_error)?.into_inner().revision;
+        let revision: Revision = revision.context("the manager sent no revision")?.try_into()?;
+        let spec = &revision.task.container;
         let name = spec.image.split('@').next().unwrap_or_default();
         let (repository, tag) = name
             .rsplit_once(':')

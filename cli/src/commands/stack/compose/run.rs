@@ -16,7 +16,9 @@ use crate::{
         },
     },
     response::rpc_error,
-    spec::{CommandLine, Pair, Ports, parse_command_line, parse_pair, parse_ports, parse_volume},
+    spec::{
+        CommandLine, Pair, Ports, parse_command_line, parse_pair, parse_ports, parse_volume, read_env_files,
+    },
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
@@ -29,6 +31,9 @@ pub(super) struct RunArgs {
     /// Remove the container when it exits, which is the default unless it is detached
     #[arg(long, conflicts_with = "detach")]
     rm: bool,
+    /// Set the variables of a file
+    #[arg(long, value_name = "FILE")]
+    env_from_file: Vec<String>,
     /// Build the images first
     #[arg(long)]
     build: bool,
@@ -76,7 +81,7 @@ pub(super) struct RunArgs {
 }
 
 pub(super) async fn run(mut destination: Destination, args: RunArgs) -> Result<()> {
-    let name = &args.service;
+    let (name, from_files) = (&args.service, read_env_files(&args.env_from_file, false)?);
     let mut options = UpOptions::of_services(vec![name.clone()]);
     (options.no_deps, options.prune, options.is_preparation) = (args.no_deps, args.remove_orphans, true);
     (options.build, options.pull) = (args.build, args.pull);
@@ -102,7 +107,10 @@ pub(super) async fn run(mut destination: Destination, args: RunArgs) -> Result<(
     let request = v1::RunServiceRequest {
         inactive: Some(file.into()),
         args: args.command,
-        env: process.env.into_iter().filter_map(with_value).collect(),
+        env: from_files
+            .into_iter()
+            .chain(process.env.into_iter().filter_map(with_value))
+            .collect(),
         user: process.user,
         workdir: process.workdir,
         tty,

@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 /// How long to wait on a problem that only a user can fix. A node that has just started may not be ready yet.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a container without a health check must keep running to count as healthy, as in Compose.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
+
 #[derive(Clone, Copy, Debug)]
 pub(in crate::commands::stack) enum Goal<'a> {
     /// Every process has started, even if it has exited since.
@@ -24,14 +27,18 @@ pub(in crate::commands::stack) async fn wait(
     services: &[Service],
     goal: Goal<'_>,
 ) -> Result<()> {
-    let (start, mut blocked_since) = (Instant::now(), None);
+    let (start, mut blocked_since, mut ready_since) = (Instant::now(), None, None);
     let examine = |state: &ProjectState| {
         if state.services().count() < services.len() {
             bail!("a service was removed while this command waited for it");
         }
         let Some(pending) = find_pending(state, goal)? else {
-            return Ok(Some(()));
+            let is_unproven = matches!(goal, Goal::Healthy(_))
+                && state.containers_of(services).iter().any(Container::is_unchecked)
+                && ready_since.get_or_insert_with(Instant::now).elapsed() < SETTLING_TIME;
+            return Ok((!is_unproven).then_some(()));
         };
+        ready_since = None;
         if let Goal::Healthy(Some(limit)) = goal
             && start.elapsed() > limit
         {
@@ -130,6 +137,9 @@ fn meets(container: &Container<'_>, condition: StartCondition) -> Result<bool> {
         .as_ref()
         .is_none_or(|wait| wait.code != WaitCode::PortTaken);
     match condition {
+        _ if state == State::Paused => {
+            bail!("container {name} is paused; `shoal compose unpause` resumes it")
+        }
         StartCondition::Started => Ok(state != State::Created && is_published),
         StartCondition::Completed if container.task.status.state == TaskState::Complete => Ok(true),
         StartCondition::Healthy if container.health() == "unhealthy" => {

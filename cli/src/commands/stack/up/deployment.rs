@@ -15,8 +15,9 @@ use crate::{
     progress::Omissions,
 };
 use anyhow::{Context, Result, ensure};
+use shoal_api::v1;
 use shoal_compose::{Loaded, WatchAction};
-use shoal_core::model::{Mode, StackSpec};
+use shoal_core::model::{Mode, ServiceSpec, StackSpec};
 use std::{collections::BTreeSet, time::Duration};
 
 /// Makes the next `up` replace the containers into which `--watch` has copied files.
@@ -88,9 +89,17 @@ impl Deployment {
                 self.selected
                     .extract_if(.., |name| self.deployed.contains_key(name)),
             );
+            let scales = Vec::from_iter(kept.iter().filter_map(|name| {
+                let service = &self.spec.services[name];
+                let is_given = options.scale.iter().any(|scale| scale.reference == *name);
+                let follows_file = destination.is_dev && is_scalable(service);
+                let replicas = service.mode.replicas().filter(|_| is_given || follows_file)?;
+                let reference = name.clone();
+                Some(v1::Scale { reference, replicas })
+            }));
             let kept = Vec::from_iter(kept.iter().map(|name| self.deployed[name].service.clone()));
             if !options.plan {
-                lifecycle::start_as_deployed(destination, &kept, &options.scale).await?;
+                lifecycle::start_as_deployed(destination, &kept, &scales).await?;
             }
         }
         let others = self
@@ -203,10 +212,8 @@ fn adapt(
             .services
             .get_mut(name)
             .with_context(|| format!("no such service: {name}"))?;
-        let is_scalable =
-            matches!(service.mode, Mode::Replicated { .. }) && service.automation.autoscale.is_none();
         ensure!(
-            is_scalable,
+            is_scalable(service),
             "service {name} cannot be scaled: it is global, a job, or scaled automatically"
         );
         service.mode = Mode::Replicated {
@@ -243,6 +250,10 @@ fn adapt(
         }
     }
     Ok(())
+}
+
+fn is_scalable(service: &ServiceSpec) -> bool {
+    matches!(service.mode, Mode::Replicated { .. }) && service.automation.autoscale.is_none()
 }
 
 /// Returns a warning about an override file that the target leaves out. A target with further files of its own gets a note.
