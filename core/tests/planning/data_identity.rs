@@ -72,6 +72,23 @@ fn a_record_ends_only_when_its_node_releases_it() {
 }
 
 #[test]
+fn a_copy_that_has_moved_while_its_stack_was_down_still_holds_back_an_empty_one() {
+    let (mut world, [one, two, _]) = three_nodes();
+    report(&mut world, &one, "shop_data", 1, Some(("shop_db", 1)));
+    report(&mut world, &two, "shop_data", 1, None);
+    describe(&mut world, &one, |it| {
+        (it.data, it.released_data) = ([].into(), [id(1)].into());
+    });
+    report(&mut world, &two, "shop_data", 1, None);
+    let mut renamed = service("shop_main", 1, volume("shop_data"));
+    renamed.task.placement.constraints = vec!["node.hostname==n1".to_owned()];
+    create(&mut world, renamed);
+    assert_eq!(nodes_of(&world, "shop_main"), [None]);
+    let reason = why(&world, "shop_main");
+    assert!(reason.contains("n2"), "{reason}");
+}
+
+#[test]
 fn an_older_format_stores_no_identity() {
     let mut world = World::of_version(
         1,

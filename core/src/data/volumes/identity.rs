@@ -87,6 +87,22 @@ pub(crate) fn merge(stored: Option<&NodeDescription>, reported: &mut NodeDescrip
     }
 }
 
+/// Gives a moved or recovered copy the writers of its source, until its node reports writers of its own.
+pub(crate) fn inherit_writers(view: &StoreView, node: &Node, reported: &mut NodeDescription) {
+    for (name, new) in reported.data.iter_mut().filter(|(_, new)| new.writers.is_empty()) {
+        let on = |node: &Node| {
+            let same = record(node, name).filter(|old| old.id == new.id);
+            same.map(|old| old.writers.clone())
+        };
+        let elsewhere = || {
+            view.nodes()
+                .filter_map(|other| on(other))
+                .find(|writers| !writers.is_empty())
+        };
+        new.writers = on(node).or_else(elsewhere).unwrap_or_default();
+    }
+}
+
 /// Returns whether a node's report is small enough to be replicated.
 pub(crate) fn is_within_limits(reported: &NodeDescription) -> bool {
     let is_small = |(name, record): (&String, &DataRecord)| {

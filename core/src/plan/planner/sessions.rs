@@ -337,6 +337,7 @@ fn apply_transition(draft: &mut Draft<'_>, id: &NodeId, transition: NodeTransiti
 /// Returns the node with the description that results from its report.
 fn described_node(view: &StoreView, node: &Node, mut reported: NodeDescription, now: Timestamp) -> Node {
     identity::merge(node.description.as_ref(), &mut reported);
+    identity::inherit_writers(view, node, &mut reported);
     upgrade::stamp(view, node.description.as_ref(), &mut reported, now);
     let conditions = reported
         .conditions
