@@ -436,6 +436,8 @@ impl Deploy<'_> {
             .keys()
             .copied()
             .filter(|name| is_replaced(tx, name))
+            // Compose restarts nothing for a dependency that had no container.
+            .filter(|name| !self.starts_ended(tx) || tx.base().service_by_name(name).is_some())
             .collect();
         let mut causes = BTreeMap::new();
         while let Some(cause) = replaced.pop_front() {

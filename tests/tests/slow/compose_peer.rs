@@ -18,6 +18,7 @@ use project::Project;
 use shoal_tests::{Dice, Host, skip_without_peer};
 use side::{Engine, Side};
 use std::{
+    collections::BTreeSet,
     env,
     sync::atomic::{AtomicU64, Ordering},
     thread,
@@ -74,7 +75,7 @@ fn passes(seed: u64, engines: [Engine<'_>; 2]) -> bool {
 fn compare(seed: u64, sides: &[Side<'_>; 2], transcript: &mut String) -> Result<String> {
     let mut dice = Dice::new(seed);
     let mut project = Project::generate(&mut dice);
-    let (mut written, mut has_had_replicas) = (String::new(), false);
+    let (mut written, mut volumes, mut has_had_replicas) = (String::new(), BTreeSet::new(), false);
     for count in 1..=STEPS {
         if count > 1 {
             steps::edit(&mut dice, &mut project);
@@ -90,8 +91,8 @@ fn compare(seed: u64, sides: &[Side<'_>; 2], transcript: &mut String) -> Result<
         let [docker, shoal] = sides.each_ref().map(|side| side.attempt(&command));
         let (docker, shoal) = (docker?, shoal?);
         let outputs = || format!("Docker printed:\n{}Shoal printed:\n{}", docker.text, shoal.text);
-        if listed::is_missing_container(&command, &docker, &shoal) {
-            return Ok(format!("a container is missing in command {count}"));
+        if let Some(difference) = listed::in_outcomes(&command, &docker, &shoal) {
+            return Ok(format!("{difference} in command {count}"));
         }
         ensure!(
             docker.code == shoal.code,
@@ -106,6 +107,7 @@ fn compare(seed: u64, sides: &[Side<'_>; 2], transcript: &mut String) -> Result<
         }
         let [theirs, ours] = sides.each_ref().map(Side::observe);
         let (theirs, ours) = (theirs.context("Docker")?, ours.context("Shoal")?);
+        let theirs = listed::without_unused_volumes(&theirs, &ours, &mut volumes);
         if listed::may_renew_volumes(&command, &docker, has_had_replicas)
             && listed::has_kept_volumes(&theirs, &ours)
         {

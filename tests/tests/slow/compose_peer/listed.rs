@@ -1,13 +1,43 @@
-//! Recognises the differences that `docs/projects.md` lists. The two sides diverge there, so a seed ends with one.
+//! Recognises the differences that `docs/projects.md` lists. The two sides diverge with most, which ends the seed.
 
 use super::side::Outcome;
+use std::collections::BTreeSet;
 
-/// Returns whether `start` or `restart` has failed on one side only because a service has no container.
-pub(super) fn is_missing_container(command: &str, docker: &Outcome, shoal: &Outcome) -> bool {
+/// Returns the difference that explains the outcomes of a command, if there is one.
+pub(super) fn in_outcomes(command: &str, docker: &Outcome, shoal: &Outcome) -> Option<&'static str> {
     let starts = command.contains(" start ") || command.contains(" restart ");
-    starts
-        && (docker.text.contains("is missing dependency")
-            || (docker.code == 0 && shoal.text.contains("there is no container to start")))
+    let has_nothing = docker.code == 0 && shoal.text.contains("there is no container to start");
+    let is_lost_network =
+        |line: &str| line.contains("daemon: network ") && line.trim_end().ends_with("not found");
+    if starts && (docker.text.contains("is missing dependency") || has_nothing) {
+        Some("a container is missing")
+    } else if command.contains(" scale ") && docker.text.contains("No such image") && shoal.code == 0 {
+        Some("Shoal builds a missing image")
+    } else if shoal.code == 0 && docker.text.lines().any(is_lost_network) {
+        Some("Compose has removed a container's network")
+    } else {
+        let is_guarded =
+            shoal.text.contains("must not both write") && shoal.text.contains("no longer includes");
+        is_guarded.then_some("an orphan writes to the same data")
+    }
+}
+
+/// Removes the volumes that Compose has created for services that it has not started. Shoal has none of them yet.
+pub(super) fn without_unused_volumes(theirs: &str, ours: &str, used: &mut BTreeSet<String>) -> String {
+    let is_volume = |line: &&str| !line.contains(' ');
+    used.retain(|volume| theirs.lines().any(|line| line == volume));
+    used.extend(ours.lines().filter(is_volume).map(str::to_owned));
+    let lines = theirs
+        .lines()
+        .filter(|line| !is_volume(line) || used.contains(*line));
+    lines
+        .flat_map(|line| {
+            [
+                line, "
+",
+            ]
+        })
+        .collect()
 }
 
 /// Returns whether Compose may have discarded anonymous volumes that Shoal keeps.

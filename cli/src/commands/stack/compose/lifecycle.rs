@@ -133,7 +133,7 @@ pub(super) async fn stop(mut destination: Destination, args: &StopArgs) -> Resul
 pub(super) async fn restart(mut destination: Destination, args: &RestartArgs) -> Result<()> {
     let (named, all) = (
         destination.select(&args.services.names).await?,
-        destination.services().await?,
+        destination.select(&[]).await?,
     );
     let follows = |chosen: &Service, other: &Service| {
         let mut dependencies = other.spec.depends_on.iter();

@@ -108,6 +108,10 @@ fn run_round(testbed: &Testbed, seed: u64) -> Result<()> {
         let outcome = operator.perform(layout, course).context(step.clone())?;
         report(&format!("{step}: {outcome}"));
     }
+    // `status` lists an outdated migration until the next deploy.
+    if operator.is_migration_due {
+        operator.redeploy()?;
+    }
     Ok(())
 }
 
