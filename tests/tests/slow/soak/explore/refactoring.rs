@@ -320,8 +320,13 @@ impl Refactorer<'_> {
     }
 
     fn is_migration_listed(&self) -> Result<bool> {
-        let status = self.testbed.run(Role::Admin, "status")?;
-        Ok(status.stdout.contains("service shop_migrate: migration-outdated"))
+        // With a problem, the command fails without an error message.
+        let status = self
+            .testbed
+            .client
+            .shoal_output(&["--context", "admin", "status"])?;
+        ensure!(status.stderr.is_empty(), "{status:?}");
+        Ok(String::from_utf8(status.stdout)?.contains("service shop_migrate: migration-outdated"))
     }
 
     fn exec(&self, service: &str, script: &str) -> Result<String> {
