@@ -377,7 +377,7 @@ pub fn plan(
     let mut response = write(&mut tx, request)?;
     volume_owners::record(&mut tx)?;
     automation::wake_for_sidecars(&mut tx);
-    lifecycle::unmark_scaled(&mut tx);
+    lifecycle::finish_scaling(&mut tx);
     ended_backups::record(&mut tx);
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();

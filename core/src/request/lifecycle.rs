@@ -109,18 +109,40 @@ pub(super) fn spec_when_started(service: &Service) -> ServiceSpec {
     spec
 }
 
-/// Takes the mark from the stopped services to which the request has given replicas, as scaling does.
-pub(super) fn unmark_scaled(tx: &mut Transaction<'_>) {
+/// Ends the stop of the services to which the request has given replicas, as scaling does.
+pub(super) fn finish_scaling(tx: &mut Transaction<'_>) {
     let services = tx.changes().filter_map(|change| match change {
         Change::Put(Object::Service(service)) => Some(service),
         Change::Put(_) | Change::Delete(_) => None,
     });
     let scaled = services.filter(|service| {
-        service.is_stopped() && !service.is_scheduled() && service.spec.mode.replicas() > Some(0)
+        let (old, replicas) = (tx.base().service(&service.id), service.spec.mode.replicas());
+        let is_changed = old.is_some_and(|old| old.spec.mode.replicas() != replicas);
+        (is_changed || service.is_stopped()) && !service.is_scheduled() && replicas > Some(0)
     });
     for mut service in Vec::from_iter(scaled.map(|service| Service::clone(service))) {
-        service.spec.labels.remove(STOPPED_REPLICAS);
-        tx.put(service);
+        remove_dismissed_surplus(tx, &service);
+        if service.spec.labels.remove(STOPPED_REPLICAS).is_some() {
+            tx.put(service);
+        }
+    }
+}
+
+/// Removes the stopped replicas whose numbers exceed the service's count, since the planner fills the lowest ones.
+fn remove_dismissed_surplus(tx: &mut Transaction<'_>, service: &Service) {
+    let Mode::Replicated { replicas } = service.spec.mode else {
+        return;
+    };
+    for slot in slots(&tx.view, service).split_off(&Slot::Replica(replicas.saturating_add(1))) {
+        let tasks = slot_tasks(&tx.view, service, &slot);
+        if tasks.last().is_some_and(|task| task.dismissed) {
+            for task in tasks {
+                tx.put(Task {
+                    desired: DesiredState::Remove,
+                    ..Task::clone(&task)
+                });
+            }
+        }
     }
 }
 

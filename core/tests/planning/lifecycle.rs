@@ -63,6 +63,23 @@ fn a_stopped_service_stays_stopped_without_a_problem_and_starts_with_its_revisio
 }
 
 #[test]
+fn a_stopped_replica_is_removed_if_its_service_starts_with_fewer() {
+    let mut world = started();
+    let scale = |world: &mut World, replicas: u32| {
+        let scales = vec![("shop_web".to_owned(), replicas)];
+        world.request(&Request::ScaleServices { scales }).unwrap();
+        run(world);
+    };
+    scale(&mut world, 2);
+    stop(&mut world, &["web"]);
+    scale(&mut world, 1);
+    let service = newest(&world, "web").service;
+    let mut tasks = world.view().tasks_of_service(&service);
+    assert!(tasks.all(|task| task.slot == Slot::Replica(1)));
+    assert_eq!(running(&world, "web"), Some(1));
+}
+
+#[test]
 fn a_restart_replaces_the_task_and_a_start_does_not() {
     let mut world = started();
     let before = newest(&world, "web");
