@@ -7,9 +7,14 @@ use std::collections::BTreeSet;
 pub(super) fn in_outcomes(command: &str, docker: &Outcome, shoal: &Outcome) -> Option<&'static str> {
     let starts = command.contains(" start ") || command.contains(" restart ");
     let has_nothing = docker.code == 0 && shoal.text.contains("there is no container to start");
+    let is_passed_over = shoal.text.is_empty() && docker.text.contains("Restarting");
     let is_lost_network =
         |line: &str| line.contains("daemon: network ") && line.trim_end().ends_with("not found");
-    if starts && (docker.text.contains("is missing dependency") || has_nothing) {
+    if starts
+        && (docker.text.contains("is missing dependency")
+            || has_nothing
+            || (is_passed_over && lacks_named(command, docker)))
+    {
         Some("a container is missing")
     } else if command.contains(" scale ") && docker.text.contains("No such image") && shoal.code == 0 {
         Some("Shoal builds a missing image")
@@ -20,6 +25,12 @@ pub(super) fn in_outcomes(command: &str, docker: &Outcome, shoal: &Outcome) -> O
             shoal.text.contains("must not both write") && shoal.text.contains("no longer includes");
         is_guarded.then_some("an orphan writes to the same data")
     }
+}
+
+/// Returns whether the command ends with a service's name, and Compose has restarted no container of that service.
+fn lacks_named(command: &str, docker: &Outcome) -> bool {
+    let last = command.rsplit(' ').next().unwrap_or_default();
+    !last.is_empty() && !docker.text.contains(&format!("-{last}-"))
 }
 
 /// Removes the volumes that Compose has created for services that it has not started. Shoal has none of them yet.
