@@ -125,7 +125,8 @@ pub(super) fn adopt_spec(spec: &mut ServiceSpec, old: Option<&Service>, wall: Wa
 
 /// Starts a service that is scaled to zero, so that a broken revision fails its update and not a later request.
 pub(super) fn wake_for_update(service: &mut Service, wall: WallTime) {
-    if service.spec.automation.autoscale.is_some() && service.spec.mode.replicas() == Some(0) {
+    let is_asleep = service.spec.mode.replicas() == Some(0) && !service.is_stopped();
+    if service.spec.automation.autoscale.is_some() && is_asleep {
         service.spec.mode = Mode::Replicated { replicas: 1 };
         service.automation.scaled = Some(ScaleStep {
             from: 0,

@@ -140,7 +140,8 @@ pub(crate) fn blockage(task: &Task) -> Option<&str> {
 }
 
 /// Returns whether the task's service has given up data that another task on the node is waiting for. The task must then
-/// stop ahead of its update, which may be paused or be waiting for that other task.
+/// stop ahead of its update, which may be paused or be waiting for that other task. The same holds if it is the one that
+/// waits, as a job's run can: the data never returns.
 pub(crate) fn blocks_new_owner(view: &StoreView, task: &Task) -> bool {
     let is_current = |task: &Task| {
         view.service(&task.service)
@@ -152,10 +153,10 @@ pub(crate) fn blocks_new_owner(view: &StoreView, task: &Task) -> bool {
     }
     // Only the node knows which mounts have the same data. Its message has the id of the blocking task.
     let mut neighbours = task.node.iter().flat_map(|node| view.tasks_on_node(node));
+    let awaits =
+        |task: &Task, other: &Task| blockage(task).is_some_and(|message| message.contains(other.id.as_str()));
     neighbours.any(|other| {
-        other.service != task.service
-            && is_current(other)
-            && blockage(other).is_some_and(|message| message.contains(task.id.as_str()))
+        other.service != task.service && is_current(other) && (awaits(other, task) || awaits(task, other))
     })
 }
 

@@ -71,7 +71,14 @@ fn accepts(view: &StoreView, service: &Service, node: &Node) -> bool {
         !others.any(|other| volumes::has(view, other, name))
     });
     let constraints = constraint::parse_all(&service.spec.task.placement.constraints);
-    has_data && constraints.iter().all(|it| it.matches(node))
+    // Only a user can start a stopped service, and until then no node is near it.
+    let near = service.spec.automation.affinity.near.iter();
+    let mut needed = near
+        .map(String::as_str)
+        .chain(service.spec.task.container.shares_with());
+    let lacks_neighbour =
+        needed.any(|name| view.service_by_name(name).is_some_and(|other| other.is_stopped()));
+    has_data && !lacks_neighbour && constraints.iter().all(|it| it.matches(node))
 }
 
 /// Returns whether the rules of the first service allow the node of the second.
