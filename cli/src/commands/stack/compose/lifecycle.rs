@@ -110,7 +110,20 @@ pub(super) async fn start(mut destination: Destination, args: &StartArgs) -> Res
         "there is no container to start; `shoal compose up` creates them"
     );
     let all = destination.services().await?;
-    let services = expand(named, &all, depends_on);
+    let mut services = expand(named, &all, depends_on);
+    if !destination.is_dev {
+        // A server repeats a completed migration only on request.
+        let state = ProjectState::read(&destination).await?;
+        services.retain(|service| {
+            let containers = state.containers(&service.id);
+            let has_succeeded = containers
+                .iter()
+                .all(|container| container.has_ended() && container.exit_code() == Some(0));
+            let name = destination.short_name(&service.spec.name);
+            let is_named = args.services.names.iter().any(|named| named == name);
+            is_named || service.is_stopped() || !state.is_awaited(service) || !has_succeeded
+        });
+    }
     start_in_order(&destination, &services).await?;
     match args.wait {
         true => {
