@@ -16,7 +16,7 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use shoal_api::v1;
 use shoal_compose::Loaded;
-use shoal_core::model::{MountSource, RUN_OF, Service, ServiceSpec, kept_files};
+use shoal_core::model::{AWAITS_CLIENT, MountSource, RUN_OF, Service, ServiceSpec, kept_files};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -32,7 +32,7 @@ pub(crate) struct DownOptions {
     /// Also remove the anonymous volumes of the services, and their volumes that the file declares, except external ones
     #[arg(short, long, alias = "volume")]
     volumes: bool,
-    /// Also remove services that are not in the Compose file, which `shoal down` always does
+    /// Also remove detached runs, and services that are not in the Compose file, which `shoal down` always does
     #[arg(long)]
     remove_orphans: bool,
     /// Also remove the node's images: those that the file builds and does not name, or all of its images
@@ -177,7 +177,11 @@ async fn choose(
     Ok(all
         .into_iter()
         .partition(|service| match service.spec.labels.get(RUN_OF) {
-            Some(origin) => options.services.is_empty() || names.contains(origin),
+            // The container of a detached `run` has files of its own, so Compose removes it only as an orphan.
+            Some(origin) => {
+                let is_detached = !service.spec.task.container.labels.contains_key(AWAITS_CLIENT);
+                (removes_orphans || !is_detached) && (options.services.is_empty() || names.contains(origin))
+            }
             None => names.contains(&service.spec.name) || (removes_orphans && is_orphan(service)),
         }))
 }

@@ -335,3 +335,19 @@ fn the_manuals_job_deploys_with_a_token_and_the_commands_work_on_that_server() -
     runner.finish_bare()?;
     finish(hosts)
 }
+
+#[test]
+fn down_keeps_a_detached_run_until_orphans_are_removed() -> Result<()> {
+    let host = laptop(PROJECT)?;
+    let run = "shoal compose up -d db; shoal compose run -d --no-deps web sleep 999";
+    expect(&host, run, &[])?;
+    expect_soon(&host, STATES, "db=running web=running.")?;
+    expect(
+        &host,
+        &format!("shoal compose down; {STATES}"),
+        &["Keeping web-run-1", "\nweb=running."],
+    )?;
+    let all = format!("shoal compose down --remove-orphans >/dev/null 2>&1; echo left: $({STATES})");
+    expect(&host, &all, &["left: ."])?;
+    host.finish()
+}
