@@ -7,11 +7,13 @@ mod connect;
 mod error;
 mod failover;
 mod peers;
+mod shared;
 #[cfg(test)]
 mod tests;
 
 pub use error::CallError;
 pub use peers::Peers;
+pub use shared::{SendError, SharedChannel};
 
 use crate::identity::{
     IdentityError, JoinToken, LiveCredentials, client_config, joining_config, manager_server_name,

@@ -11,8 +11,11 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
-use shoal_core::store::registry::image_registry;
-use std::collections::BTreeSet;
+use shoal_core::{
+    model::{ServiceSpec, is_project_image},
+    store::registry::image_registry,
+};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn to_message(registry: &str, login: &Login) -> Result<v1::RegistryLogin> {
     Ok(v1::RegistryLogin {
@@ -35,17 +38,31 @@ pub(crate) fn for_image(image: &str) -> Option<v1::RegistryLogin> {
     })
 }
 
-/// Stores the credentials for these images' registries in the cluster, so that nodes can pull the images.
+/// Stores the credentials for the registries of these services in the cluster, so that nodes can pull their images.
 pub(crate) async fn send_to_cluster<'a>(
     connection: &Connection,
-    images: impl IntoIterator<Item = &'a str>,
+    services: impl IntoIterator<Item = (String, &'a ServiceSpec)>,
 ) -> Result<()> {
-    let registries: BTreeSet<&str> = images.into_iter().map(image_registry).collect();
-    for registry in registries {
+    let mut users: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (name, spec) in services {
+        for (image, _) in spec
+            .task
+            .container
+            .images()
+            .filter(|(image, _)| !is_project_image(image))
+        {
+            users
+                .entry(image_registry(image))
+                .or_default()
+                .insert(name.clone());
+        }
+    }
+    for (registry, names) in users {
         if let Some(login) = find(registry)? {
             let request = v1::KeepLoginRequest {
                 login: Some(login),
                 request_id: request_id(),
+                services: names.into_iter().filter(|name| !name.is_empty()).collect(),
             };
             connection.images().keep_login(request).await.map_err(rpc_error)?;
         }

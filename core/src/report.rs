@@ -6,6 +6,7 @@ pub(crate) mod error_chain;
 pub mod events;
 pub mod explain;
 pub mod hold;
+pub(crate) mod limits;
 pub mod log_attributes;
 pub(crate) mod log_pattern;
 pub mod problems;

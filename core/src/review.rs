@@ -8,6 +8,7 @@ mod automation;
 mod backups;
 pub mod data;
 mod finding;
+mod limits;
 mod mounts;
 pub mod proxies;
 mod renames;
@@ -43,6 +44,7 @@ impl<'a> Transition<'a> {
             renames::findings,
             automation::findings,
             proxies::findings,
+            limits::findings,
         ];
         checks.into_iter().flat_map(|check| check(self)).collect()
     }

@@ -54,6 +54,9 @@ pub struct Membership {
     /// The last address that the cluster has listed for this node's manager. A clone finds its original there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manager_address: Option<String>,
+    /// The source address of the route to the managers when the node joined. A VPN may add it after the daemon's start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined_from: Option<IpAddr>,
 }
 
 /// A member's membership and credentials.
@@ -131,6 +134,7 @@ impl Membership {
             interfaces: BTreeMap::new(),
             suggested_managers: Vec::new(),
             manager_address: None,
+            joined_from: None,
         }
     }
 

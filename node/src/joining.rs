@@ -1,10 +1,10 @@
 //! Joins an existing cluster with a join token.
 //!
-//! The token identifies the cluster's root certificate, and only that root is trusted. Nothing changes on
-//! this host until the caller stores the resulting identity. A rejected join does not change the cluster
-//! either.
+//! The token identifies the cluster's root certificate, and only that root is trusted. This host is no member until the
+//! caller stores the resulting identity. The key of an attempt is kept, so that the cluster recognises its repetition.
 
 use crate::address;
+use crate::files::{FileError, read_file, write_file};
 use crate::identity::{Identity, Membership};
 use crate::key_file::UnlockKey;
 use crate::renewal::now;
@@ -17,6 +17,7 @@ use shoal_api::identity::{CLOCK_TOLERANCE, IdentityError, JoinToken, NewKey};
 use shoal_api::v1::{self, ca_client::CaClient};
 use shoal_core::model::{Availability, Role, host_of};
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use tokio::net::lookup_host;
 
 /// Maximum number of host routes sent to the manager.
@@ -64,6 +65,8 @@ pub enum JoinError {
     Malformed(#[from] Malformed),
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    #[error(transparent)]
+    File(#[from] FileError),
 }
 
 impl JoinError {
@@ -88,7 +91,7 @@ impl JoinError {
                  firewall in between allows its port (2377). A manager also cannot reply to an address \
                  within a subnet of one of its networks (`shoal network inspect ingress`)"
             }
-            Self::Refused(_) | Self::Malformed(_) | Self::Identity(_) => "",
+            Self::Refused(_) | Self::Malformed(_) | Self::Identity(_) | Self::File(_) => "",
         }
     }
 }
@@ -98,13 +101,14 @@ impl JoinError {
 pub(crate) async fn request_identity(
     spec: &JoinSpec,
     listener: Option<SocketAddr>,
+    key_file: &Path,
 ) -> Result<Identity, JoinError> {
     let managers = Managers::joining(spec.managers.clone(), &spec.token)?;
     let connection = managers.connect().await.map_err(diagnose)?;
     let mut client = CaClient::new(connection.channel.clone());
     check_clocks(&mut client, &connection.address).await?;
     let address = advertised_address(spec, listener, &connection).await;
-    let key = NewKey::generate()?;
+    let key = attempt_key(key_file)?;
     let request = v1::JoinRequest {
         token: spec.token.to_string(),
         csr: key.csr_pem.clone(),
@@ -115,6 +119,9 @@ pub(crate) async fn request_identity(
         routes: routes_to_report(host_routes_outside(&spec.replaced_ranges)),
     };
     let response = client.join(request).await.map_err(refused)?.into_inner();
+    if let Err(error) = std::fs::remove_file(key_file) {
+        tracing::warn!(%error, "cannot remove the key of the finished join");
+    }
     let role = match response.role() {
         v1::Role::Manager => Role::Manager,
         v1::Role::Worker | v1::Role::Unspecified => Role::Worker,
@@ -144,6 +151,18 @@ pub(crate) async fn request_identity(
         credentials: key.into_credentials(response.certificate, response.root_certificate),
         unlock_key: UnlockKey::from_cluster(&response.unlock_key),
     })
+}
+
+/// Returns the key of this machine's failed attempt, or stores a new one. A copy of the disk has another host name.
+fn attempt_key(path: &Path) -> Result<NewKey, JoinError> {
+    let owner = format!("{}\n", crate::location::hostname());
+    let stored = read_file(path)?.unwrap_or_default();
+    if let Some(Ok(key)) = stored.strip_prefix(&owner).map(NewKey::from_existing) {
+        return Ok(key);
+    }
+    let key = NewKey::generate()?;
+    write_file(path, &[owner.as_bytes(), key.key_pem.as_bytes()].concat())?;
+    Ok(key)
 }
 
 /// Returns the host routes to send to the manager. An Internet router has a million, so the list is

@@ -2,7 +2,8 @@
 //!
 //! The node keeps an address as long as the host has it, even if the routes change. If an address that the
 //! user configured disappears, the node uses the new address of the same interface. If an auto-detected
-//! address disappears, it uses the source address of the route to the managers.
+//! address disappears, it uses the source address of the route to the managers. It returns to the address from which it
+//! joined as soon as that route does.
 
 use crate::address;
 use crate::identity::Membership;
@@ -63,6 +64,14 @@ impl Location {
                 continue;
             };
             let mut next = self.refreshed(&interfaces, || source_for_managers(membership));
+            let is_back = |ip: &IpAddr| {
+                next.routed != Some(*ip)
+                    && interfaces.owner(*ip).is_some()
+                    && source_for_managers(membership) == Some(*ip)
+            };
+            if let Some(own) = membership.joined_from.filter(is_back) {
+                (next.routed, next.first_routed) = (Some(own), Some(own));
+            }
             next.hostname = hostname();
             if let Some(configured) =
                 ConfiguredAddresses::stored(membership, listen).refreshed(&interfaces, membership)
@@ -165,6 +174,17 @@ pub(crate) fn record_interfaces(membership: &mut Membership, listen: SocketAddr,
     let interface = |ip| Some((ip, host.owner(ip).or(membership.interfaces.get(&ip))?.clone()));
     let interfaces = addresses.into_iter().flatten().filter_map(interface).collect();
     std::mem::replace(&mut membership.interfaces, interfaces) != membership.interfaces
+}
+
+/// Records the address from which the node reaches the managers, unless one is known. Returns whether it did.
+pub(crate) fn record_source(membership: &mut Membership) -> bool {
+    if membership.joined_from.is_some()
+        || (membership.managers.is_empty() && membership.suggested_managers.is_empty())
+    {
+        return false;
+    }
+    membership.joined_from = source_for_managers(membership).filter(|ip| is_routable(*ip));
+    membership.joined_from.is_some()
 }
 
 /// Returns the source address for reaching the managers. Managers given to `cluster join` are tried first,

@@ -5,7 +5,7 @@
 
 use http::{HeaderName, Request, Response};
 use shoal_api::access::{Access, FIRST_TRY, allowed};
-use shoal_api::call::{Connection, Managers};
+use shoal_api::call::{Managers, SendError, SharedChannel};
 use shoal_api::convert::{Details, error_details, status};
 use shoal_api::v1::ErrorCode;
 use shoal_core::error_chain;
@@ -16,7 +16,6 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Status, body::Body};
-use tower::ServiceExt;
 
 /// How long a call waits for a session. Long enough to change managers, and short enough that commands with a
 /// local fallback, such as `docker ps`, stay usable without one.
@@ -30,7 +29,8 @@ const BULK_SERVICES: [&str; 2] = ["/shoal.v1.Logs/", "/shoal.v1.Exec/"];
 pub(crate) struct ManagerLink {
     managers: Managers,
     contact: watch::Receiver<Contact>,
-    shared: Arc<Mutex<Option<Connection>>>,
+    /// The last connection, with its manager's address.
+    shared: Arc<Mutex<Option<(String, SharedChannel)>>>,
 }
 
 impl ManagerLink {
@@ -62,18 +62,22 @@ impl ManagerLink {
     /// Returns a channel to the session's manager, for the daemon's own calls.
     pub(crate) async fn channel(mut self) -> Result<Channel, String> {
         let address = self.session_address().await?;
-        self.shared_channel(&address).await
+        if let Some(cached) = self.cached(&address).await
+            && let Some(channel) = cached.if_alive().await
+        {
+            return Ok(channel);
+        }
+        self.connect(&address, true).await
     }
 
     async fn send(mut self, request: Request<Body>) -> Result<Response<Body>, String> {
         let address = self.session_address().await?;
         let path = request.uri().path();
-        let channel = match BULK_SERVICES.iter().any(|service| path.starts_with(service)) {
-            true => self.connect(&address).await?.channel,
-            false => self.shared_channel(&address).await?,
-        };
-        let response = channel.oneshot(request).await;
-        let response = response.map_err(|error| error_chain(&error))?;
+        let is_shared = !BULK_SERVICES.iter().any(|service| path.starts_with(service));
+        let cached = self.cached(&address).await.filter(|_| is_shared);
+        let open = async { self.connect(&address, is_shared).await.map(SharedChannel::new) };
+        let response = SharedChannel::send(cached, open, request).await;
+        let response = response.map_err(|(SendError::Connect(reason) | SendError::Broken(reason))| reason)?;
         // Only the access guard answers with this code: the manager is of an older release, or this node was
         // removed.
         match Status::from_header_map(response.headers()).map(|status| error_details(&status)) {
@@ -96,19 +100,20 @@ impl ManagerLink {
         }
     }
 
-    async fn shared_channel(&self, address: &str) -> Result<Channel, String> {
+    async fn cached(&self, address: &str) -> Option<SharedChannel> {
         let cached = self.shared.lock().await.clone();
-        if let Some(connection) = cached.filter(|connection| connection.address == address) {
-            return Ok(connection.channel);
-        }
-        let connection = self.connect(address).await?;
-        *self.shared.lock().await = Some(connection.clone());
-        Ok(connection.channel)
+        cached
+            .filter(|(known, _)| known == address)
+            .map(|(_, channel)| channel)
     }
 
-    async fn connect(&self, address: &str) -> Result<Connection, String> {
+    async fn connect(&self, address: &str, is_shared: bool) -> Result<Channel, String> {
         let connection = self.managers.connect_for_stream(address).await;
-        connection.map_err(|error| error_chain(&error))
+        let channel = connection.map_err(|error| error_chain(&error))?.channel;
+        if is_shared {
+            *self.shared.lock().await = Some((address.to_owned(), SharedChannel::new(channel.clone())));
+        }
+        Ok(channel)
     }
 }
 

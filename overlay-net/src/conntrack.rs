@@ -28,6 +28,7 @@ const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 /// `TCP_CONNTRACK_LAST_ACK`, `TIME_WAIT` and `CLOSE`: both ends have closed, or one has sent a reset.
 const TCP_ENDED: std::ops::RangeInclusive<u8> = 6..=8;
+const CTA_MARK: u16 = 8;
 const CTA_ID: u16 = 12;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_IP_V4_SRC: u16 = 1;
@@ -129,6 +130,32 @@ impl Conntrack {
                     found.add(&list, family, backends);
                 }
             },
+        )
+    }
+
+    /// Returns the client addresses, as the backends see them, of the connections with one of these marks.
+    pub(crate) fn clients_by_marks(
+        &mut self,
+        marks: &BTreeSet<u32>,
+    ) -> Result<BTreeSet<IpAddr>, NetlinkError> {
+        let client = |body: &[u8]| {
+            let (family, list) = (
+                parse_family(*body.first()?)?,
+                attributes(body.get(ANY_FAMILY.len()..)?),
+            );
+            list.clone()
+                .get(CTA_MARK)
+                .and_then(u32_be)
+                .filter(|mark| marks.contains(mark))?;
+            tuple_address(&list, CTA_TUPLE_REPLY, destination_kind(family), family)
+        };
+        let each = |found: &mut BTreeSet<_>, _, body: &[u8]| found.extend(client(body));
+        self.socket.dump(
+            message_type(IPCTNL_MSG_CT_GET),
+            &ANY_FAMILY,
+            |_| {},
+            BTreeSet::new,
+            each,
         )
     }
 

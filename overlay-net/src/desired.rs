@@ -85,6 +85,10 @@ pub struct NodeNet {
     pub mtu: Option<u32>,
     /// Host ports that containers may connect to.
     pub open_host_ports: BTreeSet<(Protocol, u16)>,
+    /// The host's TCP ports on which visitors reach routes. A firewall that closes one is reported.
+    pub visited_ports: BTreeSet<u16>,
+    /// The floating addresses that are about to leave this host, and so accept no new TCP connections.
+    pub moving_addresses: BTreeSet<IpAddr>,
 }
 
 /// A network.
@@ -231,6 +235,8 @@ impl Default for NodeNet {
             },
             mtu: None,
             open_host_ports: BTreeSet::new(),
+            visited_ports: BTreeSet::new(),
+            moving_addresses: BTreeSet::new(),
         }
     }
 }

@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 pub(crate) use handshakes::await_handshakes;
 pub(crate) use offline::remove_backends;
 pub(crate) use purge::purge;
-pub use status::{HostRoute, MeshStatus, NamesState, NetStatus, Problem};
+pub use status::{Effect, HostRoute, MeshStatus, NamesState, NetStatus, Problem};
 pub(crate) use status::{MAX_REASON_LEN, sanitize_line};
 pub(crate) use thread::{Command, EngineThread};
 pub use verify::Findings;

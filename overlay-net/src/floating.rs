@@ -4,8 +4,10 @@
 //! kernel, until a node with a later generation claims it. So an address outlives the daemon and the quorum, but not a reboot.
 
 mod frames;
+mod gateway;
 mod kernel;
 
+pub use gateway::{GatewayResponse, probe_gateway};
 pub use kernel::is_floating;
 
 use std::collections::BTreeSet;

@@ -31,7 +31,8 @@ pub mod wireguard;
 mod xtables;
 
 pub use engine::{
-    ApplyError, AttachError, Findings, HostRoute, KernelError, MeshStatus, NamesState, NetStatus, Problem,
+    ApplyError, AttachError, Effect, Findings, HostRoute, KernelError, MeshStatus, NamesState, NetStatus,
+    Problem,
 };
 pub use net::{Net, NetConfig, OpenError, purge};
 pub use nodes::{Defect, Unreachable};

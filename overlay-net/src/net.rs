@@ -3,7 +3,7 @@
 //! The supervisor task and the engine's thread do the work. Dropping the last handle stops both but leaves
 //! the kernel and `shoal-net` unchanged: links, tables, DNS, ports and connections keep working.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,12 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::conntrack::Conntrack;
 use crate::desired::{Desired, Endpoint, EndpointId, Tables, Tag};
 use crate::engine::{self, ApplyError, AttachError, EngineThread, Findings, KernelError, NetStatus};
 use crate::namespace::{self, Namespace, NamespaceError};
 use crate::nodes::{CONFIRM_TIMEOUT, Nodes, PathMtus};
+use crate::plan::tunnel::{mark, mesh_address};
 use crate::process::{self, Process, ProcessConfig};
 use crate::supervisor::{Activity, Command, NetSupervisor, QUEUE_CAPACITY};
 use crate::wireguard::{self, Keys, MeshConfig, PublicKey};
@@ -42,6 +44,7 @@ pub struct Net {
     supervisor: mpsc::Sender<Command>,
     nodes: Arc<Nodes>,
     activity: Activity,
+    router: PathBuf,
 }
 
 /// An error from opening or purging the node's network.
@@ -115,7 +118,7 @@ impl Net {
         let (supervisor, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (leaving, leaving_rx) = mpsc::channel(QUEUE_CAPACITY);
         let nodes = Arc::new(Nodes::start(
-            router,
+            router.clone(),
             tables,
             path_mtus_tx,
             leaving,
@@ -128,7 +131,31 @@ impl Net {
             supervisor,
             nodes,
             activity,
+            router,
         })
+    }
+
+    /// Returns the addresses of the clients whose connections to local containers have come through these nodes. They
+    /// include the nodes' own hosts. The result is empty if the kernel cannot list them.
+    pub async fn clients_through(&self, nodes: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+        let marks = nodes
+            .into_iter()
+            .flat_map(|node| [node, mesh_address(node)])
+            .map(mark)
+            .collect();
+        let router = self.router.clone();
+        let list = move || {
+            Namespace::open(&router)
+                .ok()?
+                .enter(|| Conntrack::open()?.clients_by_marks(&marks))
+                .ok()?
+                .ok()
+        };
+        tokio::task::spawn_blocking(list)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default()
     }
 
     /// Applies new network state and returns once both the kernel and DNS use it.

@@ -12,7 +12,9 @@ mod transaction;
 mod value;
 pub(crate) mod wire;
 
-pub use dump::{ChainState, ForeignChain, ForeignRule, LinkMatch, RuleState, SetState, TableState};
+pub use dump::{
+    ChainState, ForeignChain, ForeignRule, LinkMatch, PortMatch, RuleState, SetState, TableState,
+};
 pub use expression::{Compare, Expression, Fib, KIND_LOCAL, Meta, Register};
 pub(crate) use operation::concatenated;
 pub use operation::{BaseChain, ChainType, Operation, Rule, SetDefinition, SetValue, TableFamily, TableName};

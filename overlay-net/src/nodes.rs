@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use self::paths::MTU_STEPS;
 pub use self::paths::Unreachable;
+use self::paths::{MTU_STEPS, probe_size};
 pub(crate) use self::protocol::CONFIRM_TIMEOUT;
 use self::protocol::{Condition, Input, Message, NodeProtocol, Output, same_nodes};
 pub use self::quality::Defect;
@@ -320,7 +320,7 @@ impl Task {
                 let Some((mtu, _)) = self.mtu else { return };
                 let path_mtus = reductions.into_iter();
                 let path_mtus: PathMtus = path_mtus
-                    .map(|(node, reduction)| (node, mtu.saturating_sub(reduction)))
+                    .map(|(node, reduction)| (node, probe_size(mtu, reduction)))
                     .collect();
                 let in_mesh = self.transport == Transport::Mesh;
                 self.status_tx
@@ -388,9 +388,9 @@ impl Task {
                 if let Message::Test { step: Some(step), .. } = message {
                     // Pad the probe. The receiver ignores bytes after the message.
                     let reduction = MTU_STEPS.get(usize::from(*step)).copied().unwrap_or_default();
-                    let length = self
-                        .mtu
-                        .map_or(0, |(mtu, _)| mtu.saturating_sub(HEADERS_LEN + reduction));
+                    let length = self.mtu.map_or(0, |(mtu, _)| {
+                        probe_size(mtu, reduction).saturating_sub(HEADERS_LEN)
+                    });
                     bytes.resize(usize::try_from(length).unwrap_or_default().max(bytes.len()), 0);
                 }
                 socket.socket.send_to(&bytes, to).await.map(drop)

@@ -5,6 +5,7 @@
 //! complete new one.
 
 mod bridging;
+pub(crate) mod closed_ports;
 mod cross_node;
 mod data_ports;
 pub(crate) mod destinations;

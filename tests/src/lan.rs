@@ -71,6 +71,27 @@ impl Lan {
         Ok(format!("host{}", number.context("the host is not on a switch")?))
     }
 
+    /// Drops all frames between a host and one address while `during` runs. The host's link keeps its carrier.
+    pub fn with_cut<T>(&self, host: &Host, peer: &str, during: impl FnOnce() -> Result<T>) -> Result<T> {
+        let port = Self::port(host)?;
+        let chains = [("ingress", "daddr"), ("egress", "saddr")].map(|(hook, field)| {
+            format!(
+                "chain cut_{hook} {{ type filter hook {hook} device {port} priority 0 ; \
+                 ip {field} {peer} drop ; arp {field} ip {peer} drop ; }} ;"
+            )
+        });
+        self.net
+            .run("nft", &format!("add table netdev cut {{ {} }}", chains.join(" ")))?;
+        let result = during();
+        self.net.run("nft", "delete table netdev cut")?;
+        result
+    }
+
+    /// Separates a host from the gateway, and thus from its visitors, while `during` runs. Other hosts still reach it.
+    pub fn with_dead_public_link<T>(&self, host: &Host, during: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.with_cut(host, GATEWAY, during)
+    }
+
     /// Connects a host to the switch.
     pub fn join(&self, host: &Host) -> Result<()> {
         self.hosts.set(self.hosts.get() + 1);

@@ -63,7 +63,7 @@ pub use image::{busybox_archive, busybox_root, hello_image, oci_arch};
 pub use lan::Lan;
 pub use latency::Latency;
 pub use leftovers::{Leftovers, read_tag};
-pub use machine::Machine;
+pub use machine::{Machine, System};
 pub use netns::{Netns, RESOLVER, RESPONSE_TIMEOUT, echo_over, get_over};
 pub use network::{ECHO, WEB};
 pub use outage::Outage;

@@ -17,30 +17,57 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Size of `/dev/vdb`, which starts empty, and of `/dev/vdc`, which carries the input of `feed`.
 const DATA_DISK_BYTES: u64 = 4 << 30;
 
+/// The operating system of a machine.
+#[derive(Clone, Copy, Debug)]
+pub enum System {
+    Debian12,
+    Debian13,
+}
+
+impl System {
+    fn codename(self) -> &'static str {
+        match self {
+            Self::Debian12 => "bookworm",
+            Self::Debian13 => "trixie",
+        }
+    }
+
+    /// Returns the directory of its disk, kernel and SSH key.
+    fn image(self) -> PathBuf {
+        dist().join("../machine").join(self.codename())
+    }
+}
+
 #[derive(Debug)]
 pub struct Machine {
     pub name: String,
     pub address: String,
     number: u8,
+    system: System,
     switch: Netns,
     dir: tempfile::TempDir,
     emulator: Option<Child>,
 }
 
 impl Machine {
-    /// Creates a machine and turns it on. `number`, from 11 to 19, is the last byte of its address.
+    /// Creates a machine with Debian 12 and turns it on. `number`, from 11 to 19, is the last byte of its address.
     pub fn start(lan: &Lan, name: &str, number: u8) -> Result<Self> {
+        Self::start_with(lan, name, number, System::Debian12)
+    }
+
+    pub fn start_with(lan: &Lan, name: &str, number: u8, system: System) -> Result<Self> {
         output(
             Command::new(concat!(
                 env!("CARGO_MANIFEST_DIR"),
                 "/../xtask/scripts/machine-image"
             ))
-            .arg(image()),
+            .arg(system.image())
+            .arg(system.codename()),
         )?;
         let dir = tempfile::Builder::new()
             .prefix("shoal-machine-")
             .tempdir_in("/var/tmp")?;
-        output(Command::new("cp").args([image().join("disk"), dir.path().join("root")]))?;
+        output(Command::new("cp").args([system.image().join("disk"), dir.path().join("root")]))?;
         for disk in ["data", "input"] {
             File::create(dir.path().join(disk))?.set_len(DATA_DISK_BYTES)?;
         }
@@ -51,6 +78,7 @@ impl Machine {
             name: name.to_owned(),
             address: format!("198.51.100.{number}"),
             number,
+            system,
             switch: lan.net.try_clone()?,
             dir,
             emulator: None,
@@ -59,9 +87,9 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Returns the private key with which root logs in to any machine that has been started.
-    pub fn ssh_key() -> Result<String> {
-        Ok(std::fs::read_to_string(image().join("key"))?)
+    /// Returns the private key with which root logs in to every machine with this one's system.
+    pub fn ssh_key(&self) -> Result<String> {
+        Ok(std::fs::read_to_string(self.system.image().join("key"))?)
     }
 
     pub fn power_on(&mut self) -> Result<()> {
@@ -78,9 +106,9 @@ impl Machine {
             .args(hardware.split_whitespace());
         command
             .arg("-kernel")
-            .arg(image().join("kernel"))
+            .arg(self.system.image().join("kernel"))
             .arg("-initrd")
-            .arg(image().join("initrd"));
+            .arg(self.system.image().join("initrd"));
         command.arg("-append").arg(format!(
             "systemd.hostname={name} root=/dev/vda rw quiet console=ttyS0 mitigations=off"
         ));
@@ -158,7 +186,7 @@ impl Machine {
         command.args(options.split_whitespace().flat_map(|option| ["-o", option]));
         command
             .arg("-i")
-            .arg(image().join("key"))
+            .arg(self.system.image().join("key"))
             .arg("-S")
             .arg(self.dir.path().join("ssh"));
         command.args(["-F", "none", "-l", "root", &self.address]);
@@ -171,10 +199,6 @@ impl Drop for Machine {
         // The machine may be off already.
         drop(self.power_off());
     }
-}
-
-fn image() -> PathBuf {
-    dist().join("../machine")
 }
 
 fn output(command: &mut Command) -> Result<String> {

@@ -18,12 +18,12 @@ mod translation;
 
 pub(crate) use admin::NetworkAdmin;
 pub(crate) use build_network::BuildNetwork;
-pub(crate) use hub::{HubConfig, NetworkHub};
+pub(crate) use hub::{HubConfig, NetworkHub, TablesUpdate};
 pub use node_side::NodeNetConfig;
 pub use overlay::Overlay;
 pub(crate) use status::{
-    HostState, PortConflicts, cdi_devices, encryption, host_problems, update_description, warning_lines,
-    watch_host,
+    HostState, PortConflicts, cdi_devices, encryption, host_problems, node_problem, update_description,
+    warning_lines, watch_host,
 };
 pub(crate) use translation::RoutedServices;
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub(crate) mod needs;
 pub(crate) mod streams;
 pub(crate) mod thread;
 
+use crate::network::TablesUpdate;
 use crate::session::board::Board;
 use crate::session::dial::{Backoff, Dial};
 use crate::session::membership::Membership;
@@ -47,6 +48,8 @@ pub(crate) struct SessionContext {
     pub(crate) description: watch::Receiver<NodeDescription>,
     /// Returns the cluster state version of the network tables that are programmed into the kernel.
     pub(crate) applied_position: Arc<dyn Fn() -> Position + Send + Sync>,
+    /// Passes changes of the network tables on ahead of the supervisor, which may be waiting for the disk.
+    pub(crate) previews: mpsc::Sender<TablesUpdate>,
     pub(crate) contact: watch::Sender<Contact>,
     pub(crate) membership: watch::Sender<Membership>,
     pub(crate) leaving: watch::Receiver<LeaveState>,

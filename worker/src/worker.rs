@@ -219,6 +219,7 @@ impl Worker {
             board,
             supervisor: messages,
             description: description.subscribe(),
+            previews: network.previews(),
             applied_position: Arc::new(move || network.applied_position()),
             contact,
             membership,

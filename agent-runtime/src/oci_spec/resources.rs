@@ -1,5 +1,5 @@
 //! Validates and converts memory, CPU and PID limits and per-process rlimits.
-//! A limit that this host cannot enforce is rejected, except for those that Docker also ignores.
+//! As in Docker, these limits are ignored on a host without their cgroup controller. The node reports that it lacks it.
 
 use oci_spec::runtime as oci;
 use shoal_run_dir::process::Rlimit;
@@ -55,7 +55,12 @@ pub(crate) type CheckedLimits = (
 );
 
 pub(crate) fn check_limits(inputs: &LimitInputs<'_>) -> Result<CheckedLimits, SpecError> {
-    Ok((memory(inputs)?, cpu(inputs)?, pids(inputs)?))
+    let has = |controller| inputs.host.cgroups.has(controller);
+    Ok((
+        memory(inputs)?.filter(|_| has("memory")),
+        cpu(inputs)?,
+        pids(inputs)?.filter(|_| has("pids")),
+    ))
 }
 
 /// Builds the cgroup resources.
@@ -89,7 +94,6 @@ fn memory(inputs: &LimitInputs<'_>) -> Result<Option<oci::LinuxMemory>, SpecErro
         )?);
     }
     if let Some(bytes) = limits.memory_reservation {
-        require_controller(inputs.host, "limits.memory_reservation", "memory")?;
         memory.set_reservation(Some(i64::try_from(bytes).unwrap_or(i64::MAX)));
     }
     // Cgroup v2 has neither setting, and Docker omits them there too.
@@ -118,7 +122,6 @@ fn memory_limit(inputs: &LimitInputs<'_>) -> Result<Option<i64>, SpecError> {
             format!("expected at least {MIN_MEMORY} bytes (6 MiB), found {limit}"),
         ));
     }
-    require_controller(inputs.host, "limits.memory", "memory")?;
     let limit = i64::try_from(limit)
         .map_err(|_too_large| SpecError::new("limits.memory", "expected less than 8 EiB"))?;
     Ok(Some(limit))
@@ -152,14 +155,15 @@ fn cpu(inputs: &LimitInputs<'_>) -> Result<Option<oci::LinuxCpu>, SpecError> {
         cpu.set_quota(Some(quota(inputs, nanos)?))
             .set_period(Some(CPU_PERIOD));
     } else if limits.cpu_quota.is_some() || limits.cpu_period.is_some() {
-        require_controller(inputs.host, "limits.cpu_quota", "cpu")?;
         cpu.set_quota(limits.cpu_quota.and_then(|quota| i64::try_from(quota).ok()))
             .set_period(Some(limits.cpu_period.unwrap_or(CPU_PERIOD)));
     }
     // As in Docker, 0 means unset and other values are clamped to the kernel's range.
     if let Some(shares) = limits.cpu_shares.filter(|shares| *shares != 0) {
-        require_controller(inputs.host, "limits.cpu_shares", "cpu")?;
         cpu.set_shares(Some(shares.clamp(MIN_SHARES, MAX_SHARES)));
+    }
+    if !inputs.host.cgroups.has("cpu") {
+        cpu = oci::LinuxCpu::default();
     }
     cpu.set_cpus(cpuset(inputs, "limits.cpuset", limits.cpuset.as_deref())?)
         .set_mems(cpuset(
@@ -206,7 +210,6 @@ fn quota(inputs: &LimitInputs<'_>, nanos: u64) -> Result<i64, SpecError> {
             ),
         ));
     }
-    require_controller(inputs.host, "limits.cpu_nanos", "cpu")?;
     // At most the CPU count times the period, which easily fits.
     i64::try_from(nanos / (NANOS_PER_CPU / CPU_PERIOD))
         .map_err(|_too_large| SpecError::new("limits.cpu_nanos", "too large"))
@@ -216,7 +219,6 @@ fn pids(inputs: &LimitInputs<'_>) -> Result<Option<oci::LinuxPids>, SpecError> {
     let Some(limit) = inputs.limits.pids.filter(|limit| *limit != 0) else {
         return Ok(None);
     };
-    require_controller(inputs.host, "limits.pids", "pids")?;
     let limit = i64::try_from(limit)
         .map_err(|_too_large| SpecError::new("limits.pids", format!("{limit} is too large")))?;
     let mut pids = oci::LinuxPids::default();

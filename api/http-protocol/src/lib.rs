@@ -41,6 +41,8 @@ pub struct Command {
     pub metrics: bool,
     /// Lets the proxy send an empty line, before the next command, when a request finds no task.
     pub notices: bool,
+    /// Makes the proxy ask its present clients to close their connections after their next response.
+    pub close_connections: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +90,8 @@ pub struct Status {
     pub request_micros: BTreeMap<ServiceId, u64>,
     /// The number of each service's responses, and of those with a status of 500 or higher.
     pub responses: BTreeMap<ServiceId, (u64, u64)>,
+    /// The number of requests in flight.
+    pub open_requests: u64,
 }
 
 /// The responses of the canaries on one port of a service during one update.

@@ -2,32 +2,46 @@
 //!
 //! A host that loses power does not reset its connections, so they only look slow. Unlike a manager that is
 //! busy or behind a saturated connection, it also accepts no new TCP connections, which is what the probe
-//! checks.
+//! checks. A session cannot wait for a frozen manager either, so its probe needs a TLS handshake.
 
 use super::{Connection, Managers, NEXT_ATTEMPT_DELAY};
 use crate::v1::{GetRootCertificateRequest, ca_client::CaClient};
 use std::{future::pending, time::Duration};
-use tokio::{
-    net::TcpStream,
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{net::TcpStream, sync::watch, time::sleep};
 
 /// While its manager is silent, a session probes the manager's host once per heartbeat period, within these bounds. The
 /// node then reconnects before it is declared down, and the probes of a large cluster do not outnumber its heartbeats.
 const MIN_PROBE_PERIOD: Duration = Duration::from_secs(1);
 const MAX_PROBE_PERIOD: Duration = Duration::from_secs(5);
 
+/// What a manager must do to keep a caller whose calls it does not answer.
+#[derive(Clone, Copy)]
+enum Proof {
+    /// Its host accepts a connection.
+    Host,
+    /// Its process completes a handshake.
+    Process,
+}
+
 impl Managers {
-    /// Like `failover`, for a session: completes once the host of `current` is gone, and probes it only while the
+    /// Like `failover`, for a session: completes once the manager of `current` is gone or frozen, and probes it only while the
     /// manager is silent. `contact` yields the heartbeat period after each message from the manager.
     pub async fn failover_while_silent(&self, current: &Connection, contact: watch::Receiver<Duration>) {
-        probe_while_silent(contact, |period| self.failover(current, period)).await;
+        probe_while_silent(contact, |period| self.replace(current, period, Proof::Process)).await;
     }
 
     /// Probes `current` every `period`. Returns a connection to another manager once that one is reachable
     /// and the host of `current` is not. Never returns while no other manager is known.
     pub async fn failover(&self, current: &Connection, period: Duration) -> Connection {
+        self.replace(current, period, Proof::Host).await
+    }
+
+    async fn replace(&self, current: &Connection, period: Duration, proof: Proof) -> Connection {
+        // A node has at least two periods until it misses its third heartbeat, and the first has passed before the probe.
+        let patience = match proof {
+            Proof::Host => 2 * NEXT_ATTEMPT_DELAY,
+            Proof::Process => period * 7 / 10,
+        };
         loop {
             sleep(period).await;
             let mut others = self.0.addresses.borrow().clone();
@@ -37,21 +51,38 @@ impl Managers {
             }
             tokio::select! {
                 biased;
-                () = probe_alive(current) => {}
-                Some(other) = self.connect_replacement(&others) => {
+                () = self.probe_alive(current, proof) => {}
+                Some(other) = self.connect_replacement(&others, patience) => {
                     self.history().last_connected = Some(other.address.clone());
                     return other;
                 }
-                () = sleep(super::CONNECT_TIMEOUT) => {}
+                () = sleep(patience + super::CONNECT_TIMEOUT) => {}
             }
         }
     }
 
-    /// Connects to one of `others`, after a delay that gives `probe_alive` time to try both its RPC and its
-    /// TCP connection.
-    async fn connect_replacement(&self, others: &[String]) -> Option<Connection> {
-        sleep(2 * NEXT_ATTEMPT_DELAY).await;
+    /// Connects to one of `others`, after a delay that gives `probe_alive` time to try both its RPC and a new connection.
+    async fn connect_replacement(&self, others: &[String], delay: Duration) -> Option<Connection> {
+        sleep(delay).await;
         self.connect_first(others, &mut Vec::new()).await
+    }
+
+    /// Returns once the manager responds to a call, or gives the `proof` on a new connection.
+    async fn probe_alive(&self, connection: &Connection, proof: Proof) {
+        let mut client = CaClient::new(connection.channel.clone());
+        let call = client.get_root_certificate(GetRootCertificateRequest {});
+        let connects = async {
+            sleep(NEXT_ATTEMPT_DELAY).await;
+            match proof {
+                Proof::Host => TcpStream::connect(&connection.address).await.is_ok(),
+                Proof::Process => self.connect_to(&connection.address).await.is_ok(),
+            }
+        };
+        tokio::select! {
+            Ok(_) = call => {}
+            true = connects => {}
+            else => pending().await,
+        }
     }
 }
 
@@ -68,18 +99,6 @@ async fn probe_while_silent<F: Future>(
             _ = probe(period) => return,
             Ok(()) = contact.changed() => {}
         }
-    }
-}
-
-/// Returns once the manager responds to a call or its host accepts a TCP connection.
-async fn probe_alive(connection: &Connection) {
-    let mut client = CaClient::new(connection.channel.clone());
-    let call = client.get_root_certificate(GetRootCertificateRequest {});
-    if let Ok(Ok(_)) = timeout(NEXT_ATTEMPT_DELAY, call).await {
-        return;
-    }
-    if TcpStream::connect(&connection.address).await.is_err() {
-        pending::<()>().await;
     }
 }
 

@@ -94,7 +94,17 @@ wire_struct!(infallible NodeProblem <=> v1::NodeProblem {
     kind with UnknownIsNone,
 });
 
-same_variants!(NodeProblemKind, v1::NodeProblemKind, UnpublishedPort, DistantPeer);
+same_variants!(
+    NodeProblemKind,
+    v1::NodeProblemKind,
+    UnpublishedPort,
+    DistantPeer,
+    DegradedTraffic,
+    NoIpv6,
+    NoMemoryLimits,
+    NoCpuLimits,
+    NoProcessLimits
+);
 
 wire_struct!(NodeStatus <=> v1::NodeStatus {
     state,

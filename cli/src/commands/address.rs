@@ -64,17 +64,7 @@ pub(crate) async fn run(client: &Client, command: AddressCommand) -> Result<()> 
                 interface: interface.unwrap_or_default(),
                 hook: hook.unwrap_or_default(),
             };
-            let request = v1::CreateAddressRequest {
-                address: address.to_string(),
-                spec: Some(spec),
-                request_id: request_id(),
-            };
-            connection
-                .floating_addresses()
-                .create_address(request)
-                .await
-                .map_err(rpc_error)?;
-            wait_until_held(&connection, &address.to_string()).await
+            create(&connection, address, spec).await
         }
         AddressCommand::Rm { address } => {
             let request = v1::RemoveAddressRequest {
@@ -119,6 +109,29 @@ pub(crate) async fn run(client: &Client, command: AddressCommand) -> Result<()> 
             print(&listing.render(&args)?)
         }
     }
+}
+
+/// Creates an address in the nodes' subnet, unless the cluster has it.
+pub(crate) async fn ensure(connection: &Connection, address: IpAddr) -> Result<()> {
+    let text = address.to_string();
+    match list(connection).await?.iter().any(|known| known.address == text) {
+        true => wait_until_held(connection, &text).await,
+        false => create(connection, address, v1::FloatingSpec::default()).await,
+    }
+}
+
+async fn create(connection: &Connection, address: IpAddr, spec: v1::FloatingSpec) -> Result<()> {
+    let request = v1::CreateAddressRequest {
+        address: address.to_string(),
+        spec: Some(spec),
+        request_id: request_id(),
+    };
+    connection
+        .floating_addresses()
+        .create_address(request)
+        .await
+        .map_err(rpc_error)?;
+    wait_until_held(connection, &address.to_string()).await
 }
 
 /// Waits for the leader's verdict, which it gives at the latest when a hook times out.

@@ -2,19 +2,28 @@
 //!
 //! A library would not know the user's keys, agents and jump hosts, and servers often forbid forwarding.
 
+mod shared;
+
+pub(crate) use shared::SharedLogin;
+
 use crate::{context::Learned, failure::hinted};
 use anyhow::{Context, Result};
 use hyper_util::rt::TokioIo;
-use std::{fmt, process::Stdio, str::FromStr};
+use std::{
+    fmt,
+    process::{Output, Stdio},
+    str::FromStr,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader, Join},
-    process::{ChildStdin, ChildStdout, Command},
+    process::{Child, ChildStdin, ChildStdout, Command},
 };
 use tonic::transport::{Channel, Endpoint};
 
 /// Precedes a remote program's output, because login scripts may print before it.
 pub(crate) const GREETING: &str = "shoal-begins\n";
 const MAX_NOISE_BYTES: u64 = 64 << 10;
+const MAX_REFUSAL_CHARS: usize = 2000;
 
 /// The exit code with which `ssh` reports its own failures.
 pub(crate) const SSH_FAILED: i32 = 255;
@@ -94,6 +103,7 @@ impl Destination {
         ]);
         command
             .args(flags)
+            .args(shared::flags(self))
             .args(self.port.map(|it| format!("-p{it}")))
             .args(["--", &self.login, &shell_words::join(words)]);
         if self.login.is_empty() {
@@ -109,8 +119,15 @@ impl Destination {
     }
 
     /// Describes a failed command.
-    pub(crate) fn error(&self, output: &std::process::Output) -> anyhow::Error {
-        let text = String::from_utf8_lossy(&output.stderr).replace('\r', "");
+    pub(crate) fn error(&self, output: &Output) -> anyhow::Error {
+        // A server that refuses a user, as cloud-init does for root, explains that on standard output.
+        let refusal = String::from_utf8_lossy(&output.stdout);
+        let refusal = if refusal.contains(GREETING) { "" } else { &refusal };
+        let text = format!(
+            "{refusal:.MAX_REFUSAL_CHARS$}{}",
+            String::from_utf8_lossy(&output.stderr)
+        )
+        .replace('\r', "");
         let text = crate::output::escape_controls(text.trim());
         match output.status.code() {
             Some(SSH_FAILED) => hinted(
@@ -125,25 +142,43 @@ impl Destination {
     }
 
     async fn dial(&self) -> Result<Stream> {
-        let mut child = self
-            .command(&[], &["shoal", "dial-stdio"])
-            .spawn()
-            .context("cannot run ssh")?;
+        let (child, stream) = self.start(&[], &["shoal", "dial-stdio"]).await?;
+        tokio::spawn(child.wait_with_output());
+        Ok(stream)
+    }
+
+    /// Starts a command on the server, and waits for its greeting.
+    async fn start(&self, flags: &[&str], words: &[&str]) -> Result<(Child, Stream)> {
+        let mut child = self.command(flags, words).spawn().context("cannot run ssh")?;
         let (output, input) = child
             .stdout
             .take()
             .zip(child.stdin.take())
             .context("ssh has no pipes")?;
-        let (mut output, mut noise) = (BufReader::new(output).take(MAX_NOISE_BYTES), Vec::new());
-        while !noise.ends_with(GREETING.as_bytes()) {
-            if output.read_until(b'\n', &mut noise).await? == 0 {
-                drop((output, input));
-                return Err(self.error(&child.wait_with_output().await?));
-            }
+        let (mut output, mut noise) = (BufReader::new(output), Vec::new());
+        if !read_greeting(&mut output, &mut noise).await? {
+            drop((output, input));
+            return Err(self.error(&Output {
+                stdout: noise,
+                ..child.wait_with_output().await?
+            }));
         }
-        tokio::spawn(child.wait_with_output());
-        Ok(tokio::io::join(output.into_inner(), input))
+        Ok((child, tokio::io::join(output, input)))
     }
+}
+
+/// Appends a command's output to `text` up to its greeting. Returns false if there is none.
+pub(crate) async fn read_greeting(
+    output: &mut BufReader<ChildStdout>,
+    text: &mut Vec<u8>,
+) -> std::io::Result<bool> {
+    let mut output = output.take(MAX_NOISE_BYTES);
+    while !text.ends_with(GREETING.as_bytes()) {
+        if output.read_until(b'\n', text).await? == 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Connects to the first server that responds, and again whenever the connection is lost.

@@ -208,6 +208,21 @@ pub enum NodeProblemKind {
     UnpublishedPort,
     /// Another node is far away, which an operator cannot repair.
     DistantPeer,
+    /// Traffic arrives, but not as well as it could.
+    DegradedTraffic,
+    /// The host has turned IPv6 off, which operators do on purpose.
+    NoIpv6,
+    /// The host lacks a cgroup controller, which matters only to the services with such a limit.
+    NoMemoryLimits,
+    NoCpuLimits,
+    NoProcessLimits,
+}
+
+impl NodeProblemKind {
+    /// Returns whether this is a property of the host, which by itself needs no attention.
+    pub fn is_remark(self) -> bool {
+        !matches!(self, Self::UnpublishedPort | Self::DegradedTraffic)
+    }
 }
 
 impl NodeProblem {

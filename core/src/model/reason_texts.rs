@@ -48,6 +48,31 @@ pub(super) const UNPUBLISHED_PORT: &str = "a port is not published on this node:
 /// The prefix of a node's report that a peer is far away.
 const DISTANT_PEER: &str = "the round-trip time to ";
 
+/// The prefix of a node's report that its host has turned IPv6 off.
+const NO_IPV6: &str = "the host has no IPv6";
+
+/// The part of a node's report about a blocked path that admits that the peer may be dead.
+pub(crate) const PEER_MAY_BE_DEAD: &str = "unless it has just failed";
+
+/// The cgroup controllers that limits need, each with the kind and the text of a node's report that it is missing.
+pub const MISSING_CONTROLLERS: [(&str, NodeProblemKind, &str); 3] = [
+    (
+        "memory",
+        NodeProblemKind::NoMemoryLimits,
+        "the host has no memory cgroup controller: memory limits are not enforced",
+    ),
+    (
+        "cpu",
+        NodeProblemKind::NoCpuLimits,
+        "the host has no cpu cgroup controller: cpu limits are not enforced",
+    ),
+    (
+        "pids",
+        NodeProblemKind::NoProcessLimits,
+        "the host has no pids cgroup controller: limits on processes are not enforced",
+    ),
+];
+
 /// The prefix of the subject of a deploy's change to a mirror.
 pub const MIRROR_SUBJECT: &str = "mirror of volume ";
 
@@ -107,9 +132,11 @@ impl NodeProblem {
         let prefixes = [
             (UNPUBLISHED_PORT, NodeProblemKind::UnpublishedPort),
             (DISTANT_PEER, NodeProblemKind::DistantPeer),
+            (NO_IPV6, NodeProblemKind::NoIpv6),
         ];
         let mut matching = prefixes
             .into_iter()
+            .chain(MISSING_CONTROLLERS.map(|(_, kind, text)| (text, kind)))
             .filter(|(prefix, _)| self.what.starts_with(prefix));
         self.kind.or_else(|| matching.next().map(|(_, kind)| kind))
     }

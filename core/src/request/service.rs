@@ -356,10 +356,21 @@ pub(super) fn apply_update_with(
 
 /// Deletes a service and quarantines its addresses.
 pub(super) fn delete(tx: &mut Transaction<'_>, service: &Service) {
+    // A login that was stored after the removal began belongs to the service's replacement.
+    if service.removal.is_none() {
+        delete_logins(tx, service);
+    }
     tx.allocator.quarantine(&tx.view, &service.endpoint.vips, tx.now);
     tx.allocator
         .quarantine(&tx.view, &service.endpoint.reserved, tx.now);
     tx.delete(ObjectKey::Service(service.id.clone()));
+}
+
+/// Deletes a service's own registry logins, which a later service with its name must not inherit.
+pub(super) fn delete_logins(tx: &mut Transaction<'_>, service: &Service) {
+    for login in crate::store::registry::logins_of(&tx.view, &service.spec) {
+        payload::delete(tx, &login);
+    }
 }
 
 /// Immediately deletes the services that are pending removal and whose names match `is_replaced`, because

@@ -150,10 +150,13 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     for service in services {
         match removals.remove(&service.id) {
             // The planner removes the service after its dependents.
-            Some(removal) => tx.put(Service {
-                removal: Some(removal),
-                ..Service::clone(&service)
-            }),
+            Some(removal) => {
+                service::delete_logins(tx, &service);
+                tx.put(Service {
+                    removal: Some(removal),
+                    ..Service::clone(&service)
+                });
+            }
             None => service::delete(tx, &service),
         }
         changes.push(change(&service, StackAction::Remove, Vec::new()));

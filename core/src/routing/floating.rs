@@ -3,11 +3,97 @@
 //! An assignment never expires, so a cluster without a quorum keeps its addresses.
 
 use crate::{
-    model::{FloatingAddress, FloatingSpec, Node, NodeId, constraint},
+    model::{
+        FloatingAddress, FloatingSpec, Node, NodeId, PathFault, ServiceId, TaskState, constraint,
+        reason_texts,
+    },
     routing::routes,
     store::{StoreView, format},
 };
-use std::net::IpAddr;
+use std::{cmp::Ordering, collections::BTreeSet, net::IpAddr};
+
+/// The most services that one check asks a node to reach.
+const MAX_SUSPECTS: usize = 16;
+
+/// How well a node serves the visitors of an address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reach {
+    /// `None` if the address's link has no gateway.
+    pub gateway: Option<GatewayResponse>,
+    /// Whether the host's firewall closes a port of the routes.
+    pub is_firewalled: bool,
+    /// The routed services of which the node reaches no task.
+    pub unserved: BTreeSet<ServiceId>,
+}
+
+/// The best response of a gateway. Some ignore probes from every host, so only a comparison between nodes means anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GatewayResponse {
+    None,
+    Neighbour,
+    Echo,
+}
+
+impl Reach {
+    /// Returns whether no other node can be better.
+    pub fn is_flawless(&self) -> bool {
+        matches!(self.gateway, None | Some(GatewayResponse::Echo))
+            && !self.is_firewalled
+            && self.unserved.is_empty()
+    }
+
+    /// Returns whether visitors would gain from a move to this node. Between equals, an address stays where it is.
+    pub fn is_better_than(&self, other: &Self) -> bool {
+        let gateways = self
+            .gateway
+            .zip(other.gateway)
+            .map_or(Ordering::Equal, |(own, other)| own.cmp(&other));
+        let order = (other.is_firewalled.cmp(&self.is_firewalled))
+            .then(gateways)
+            .then(other.unserved.len().cmp(&self.unserved.len()));
+        order == Ordering::Greater
+    }
+}
+
+/// Returns the routed services whose running tasks are all behind paths that the node reports as blocked.
+pub fn cut_off_services(view: &StoreView, node: &Node) -> BTreeSet<ServiceId> {
+    let Some(paths) = node
+        .description
+        .as_ref()
+        .map(|own| &own.paths)
+        .filter(|paths| !paths.is_empty())
+    else {
+        return BTreeSet::new();
+    };
+    let is_blocked = |peer: &NodeId| {
+        let address = view
+            .node(peer)
+            .and_then(|peer| peer.description.as_ref()?.address.parse().ok());
+        address.is_some_and(|address| paths.get(&address) == Some(&PathFault::Blocked))
+    };
+    let cut_off = view.routed_services().filter(|service| {
+        let running = view
+            .tasks_of_service(&service.id)
+            .filter(|task| task.status.state == TaskState::Running);
+        let mut nodes = running.filter_map(|task| task.node.as_ref()).peekable();
+        nodes.peek().is_some() && nodes.all(is_blocked)
+    });
+    cut_off
+        .map(|service| service.id.clone())
+        .take(MAX_SUSPECTS)
+        .collect()
+}
+
+/// Returns the services that a node may be unable to serve, judging by its paths and by its proxy's `report`.
+pub fn suspect_services(view: &StoreView, node: &Node, report: &str) -> BTreeSet<ServiceId> {
+    let names = report.split("; ").filter_map(reason_texts::unreachable_service);
+    let reported = names.filter_map(|name| Some(view.service_by_name(name)?.id.clone()));
+    cut_off_services(view, node)
+        .into_iter()
+        .chain(reported)
+        .take(MAX_SUSPECTS)
+        .collect()
+}
 
 pub fn all(view: &StoreView) -> impl Iterator<Item = (IpAddr, &FloatingAddress)> {
     view.cluster()
@@ -70,4 +156,40 @@ pub fn needs_proxy(view: &StoreView) -> bool {
 /// Returns the name of the service that runs the address's hook.
 pub fn hook_name(address: IpAddr) -> String {
     format!("address-{}-hook", address.to_string().replace(['.', ':'], "-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::IdGen;
+
+    #[test]
+    fn an_address_moves_only_to_a_node_that_is_better_and_never_back() {
+        let service = ServiceId::mint(&mut IdGen::from_number(1));
+        let behind = |gateway| Reach {
+            gateway,
+            ..Reach::default()
+        };
+        let healthy = behind(Some(GatewayResponse::Echo));
+        let best_first = [
+            healthy.clone(),
+            Reach {
+                unserved: [service].into(),
+                ..healthy.clone()
+            },
+            behind(Some(GatewayResponse::Neighbour)),
+            behind(Some(GatewayResponse::None)),
+            Reach {
+                is_firewalled: true,
+                ..healthy
+            },
+        ];
+        for (rank, one) in best_first.iter().enumerate() {
+            assert_eq!(one.is_flawless(), rank == 0);
+            for (other_rank, other) in best_first.iter().enumerate() {
+                assert_eq!(one.is_better_than(other), rank < other_rank, "{one:?} {other:?}");
+            }
+        }
+        assert!(!behind(None).is_better_than(&best_first[3]) && !best_first[0].is_better_than(&behind(None)));
+    }
 }

@@ -94,6 +94,16 @@ pub const SLOW_WRITE_THRESHOLD: Duration = Duration::from_secs(1);
 /// that share a slow disk finish their writes at about the same time, and gain nothing from a handover.
 pub(crate) const MAX_WRITE_LAG: Duration = Duration::from_millis(1500);
 
+/// A leader is starved if at least `MIN_DELAYS` delays of its own, each of `MIN_DELAY` or more, add up to `STARVATION` within
+/// the window. A shorter delay can be the work of one step.
+pub(crate) const MIN_DELAY: Duration = Duration::from_millis(300);
+pub(crate) const MIN_DELAYS: usize = 4;
+pub(crate) const STARVATION: Duration = Duration::from_secs(6);
+pub(crate) const STARVATION_WINDOW: Duration = Duration::from_secs(20);
+
+/// The time for which the runtime has not run when it is reported as lagging.
+pub const LAG_THRESHOLD: Duration = Duration::from_millis(750);
+
 /// After handing leadership to a member because of a disk problem, do not choose that member again for this
 /// long. If it hands leadership back, its disk is no better.
 pub(crate) const HANDBACK_BACKOFF: Duration = Duration::from_secs(60);

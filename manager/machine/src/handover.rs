@@ -1,4 +1,4 @@
-//! Leadership transfer: on request, on shutdown, and when this member's disk is unhealthy.
+//! Leadership transfer: on request, on shutdown, and when this member's disk is unhealthy or it is starved.
 //!
 //! A leader whose disk hangs or is nearly full would block writes that other members could accept. The leader
 //! does not know which members have free space, so it tries them in turn, with a backoff for each.
@@ -6,7 +6,8 @@
 use super::{
     Bug, MemberChangeError, Now, ProposeError, ShutdownState, StateMachine, StopReason, Token,
     config::{
-        HANDBACK_BACKOFF, HANDOVER_RETRY_INTERVAL, HANDOVER_TIMEOUT, MAX_WRITE_LAG, SLOW_WRITE_THRESHOLD,
+        HANDBACK_BACKOFF, HANDOVER_RETRY_INTERVAL, HANDOVER_TIMEOUT, MAX_WRITE_LAG, MIN_DELAY, MIN_DELAYS,
+        SLOW_WRITE_THRESHOLD, STARVATION, STARVATION_WINDOW,
     },
 };
 use shoal_core::request::Response;
@@ -23,6 +24,9 @@ pub(crate) struct Handover {
     writes: VecDeque<(u64, u64)>,
     /// When a follower was first seen with the whole log during the oldest in-flight write.
     overtaken_at: Option<u64>,
+    /// The end and the length of each recent delay that this member has caused: a gap between its steps, or a write that
+    /// ended after a follower's.
+    delays: VecDeque<(u64, Duration)>,
     /// Members that are not chosen as successor after a disk problem, each with the time at which that ends.
     backoff_until: BTreeMap<u64, u64>,
     /// The member that is taking over because this member's disk is full or hanging.
@@ -41,11 +45,31 @@ impl Handover {
     }
 
     /// Records that this write and all earlier ones are on disk.
-    pub(crate) fn write_finished(&mut self, number: u64) {
+    pub(crate) fn write_finished(&mut self, number: u64, now: Now) {
         while self.writes.front().is_some_and(|(first, _)| *first <= number) {
             self.writes.pop_front();
-            self.overtaken_at = None;
+            if let Some(since) = self.overtaken_at.take() {
+                self.record_delay(now.since(since), now);
+            }
         }
+    }
+
+    /// Records that this member has kept the cluster waiting until now.
+    pub(crate) fn record_delay(&mut self, length: Duration, now: Now) {
+        while self
+            .delays
+            .pop_front_if(|(end, _)| now.since(*end) > STARVATION_WINDOW)
+            .is_some()
+        {}
+        if length >= MIN_DELAY {
+            self.delays.push_back((now.mono_ns, length));
+        }
+    }
+
+    /// Returns whether this member keeps being short of CPU or disk time. After a single pause, it works again.
+    fn is_starved(&self) -> bool {
+        let total: Duration = self.delays.iter().map(|(_, length)| *length).sum();
+        self.delays.len() >= MIN_DELAYS && total >= STARVATION
     }
 
     /// Restarts the timers of in-flight writes after a process stall, which is not the disk's fault.
@@ -90,22 +114,23 @@ impl StateMachine {
         self.handover.disk_full = full;
     }
 
-    /// Hands leadership to another member, if possible, while this member's disk is full or hanging.
+    /// Hands leadership to another member, if possible, while this member is starved or its disk is full or hanging.
     pub(crate) fn check_disk_health(&mut self, now: Now) {
-        let healthy = !self.handover.disk_full && !self.handover.disk_hangs(now)
+        let is_starved = self.handover.is_starved();
+        let healthy = !self.handover.disk_full && !self.handover.disk_hangs(now) && !is_starved
             || self.config.bugs.has(Bug::UnfitLeaderStays);
         self.member.set_preferred(healthy);
         self.check_handover_result(now);
         let lags = self.disk_lags_behind_follower(now);
         if healthy
-            || !(self.handover.disk_full || lags)
+            || !(self.handover.disk_full || lags || is_starved)
             || !self.member.is_leader()
             || self.member.is_transferring()
             || self.stopping != ShutdownState::No
         {
             return;
         }
-        let is_better = |member| self.handover.disk_full || self.has_whole_log(member);
+        let is_better = |member| self.handover.disk_full || is_starved || self.has_whole_log(member);
         let is_eligible = |member| is_better(member) && !self.handover.is_backed_off(member, now);
         if let Some(successor) = self.successor(now, is_eligible) {
             self.handover.set_target(successor, now);

@@ -32,7 +32,8 @@ mod turns;
 pub use bugs::{Bug, BugSelection};
 pub use codec::{Codec, CodecError};
 pub use config::{
-    MAX_SYSTEM_ENTRY_BYTES, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES, MachineConfig, SLOW_WRITE_THRESHOLD, TICK,
+    LAG_THRESHOLD, MAX_SYSTEM_ENTRY_BYTES, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES, MachineConfig,
+    SLOW_WRITE_THRESHOLD, TICK,
 };
 pub use io::{
     Input, Now, Output, PeerMessage, PersistBatch, ProposeError, ReadError, RestoreError, RestoredSnapshot,
@@ -290,7 +291,7 @@ impl StateMachine {
             Input::Wake => self.resume_backlog(),
             Input::Raft(message) => self.receive(*message, now),
             Input::Persisted { number } => {
-                self.handover.write_finished(number);
+                self.handover.write_finished(number, now);
                 let messages = self.member.persisted(number);
                 self.send(messages, now);
             }
@@ -298,6 +299,7 @@ impl StateMachine {
             Input::SnapshotNotSaved { index } => self.snapshots.clear_saving(index),
             Input::SnapshotEncoded(snapshot) => self.offer_snapshot(*snapshot),
             Input::Lagging => {
+                self.handover.record_delay(LAG_THRESHOLD, now);
                 self.vouch_for_sessions(now);
                 self.restart_liveness(now);
             }
@@ -452,7 +454,17 @@ impl StateMachine {
 
     fn detect_stall(&mut self, now: Now) {
         let last = self.last_step_ns.replace(now.mono_ns);
-        if last.is_none_or(|last| now.since(last) < STALL_THRESHOLD) {
+        let gap = last.map(|last| now.since(last)).unwrap_or_default();
+        // A sole voter gets no ticks while it is idle.
+        self.handover.record_delay(
+            if self.is_sole_leader() {
+                Duration::ZERO
+            } else {
+                gap
+            },
+            now,
+        );
+        if gap < STALL_THRESHOLD {
             return;
         }
         self.handover.restart_write_timers(now);

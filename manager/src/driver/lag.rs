@@ -9,7 +9,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The runtime is lagging if the probe has not run for this long. With the shortest default heartbeat period, a node
 /// is down after a delay of two seconds.
-const MAX_PROBE_AGE: Duration = Duration::from_millis(750);
+const MAX_PROBE_AGE: Duration = shoal_machine::LAG_THRESHOLD;
 
 #[derive(Debug)]
 pub(super) struct LagMonitor {

@@ -13,9 +13,9 @@ use super::{
 use crate::{driver::DriverHandle, routing::NodeRouter};
 use shoal_api::v1::{ImageResolveRequest, ImageResolveResponse};
 use shoal_core::{
-    model::{NodeId, NodeState, PayloadContent, Platform, Role, TaskId},
+    model::{NodeId, NodeState, Platform, Role, TaskId},
     plan::trust::accepts_image,
-    store::{StoreView, format, registry::login_for},
+    store::{StoreView, format},
 };
 use std::{
     collections::BTreeMap,
@@ -249,11 +249,6 @@ impl ImageFinder {
 
     pub(crate) fn view(&self) -> StoreView {
         self.handle.view()
-    }
-
-    /// Returns the cluster's stored login for the image's registry.
-    pub(crate) fn login_for(&self, reference: &str) -> Option<PayloadContent> {
-        login_for(&self.handle.view(), reference).cloned()
     }
 
     /// Returns the nodes that have the image, from the cache or a new query.

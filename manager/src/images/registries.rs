@@ -3,14 +3,15 @@
 use super::{ImageFinder, running_nodes};
 use crate::resolver::ImageResolver;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::{Map, Value};
 use shoal_api::{
     convert::{Details, status},
     v1::ErrorCode,
 };
 use shoal_core::{
     data::needs,
-    model::{PayloadContent, Service, UpdateState, is_project_image},
-    store::{Change, Object, StoreView, registry::login_for},
+    model::{Service, UpdateState, is_project_image},
+    store::{Change, Object, StoreView, registry::logins_for},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,6 +26,18 @@ const LOOKUP_CONCURRENCY: usize = 8;
 /// The time for all lookups of one node's request. It is below that node's timeout.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Returns the login for an image as Docker's `AuthConfig`, with the login to try next under `fallback`. A node of an older
+/// release ignores that key.
+pub(crate) fn login_for(view: &StoreView, service: Option<&str>, image: &str) -> Option<Vec<u8>> {
+    let logins = logins_for(view, service, image);
+    let parse = |index: usize| serde_json::from_slice::<Map<String, Value>>(logins.get(index)?.bytes()).ok();
+    let chained = parse(0).zip(parse(1)).and_then(|(mut first, next)| {
+        first.insert("fallback".to_owned(), next.into());
+        serde_json::to_vec(&first).ok()
+    });
+    chained.or_else(|| Some(logins.first()?.bytes().to_vec()))
+}
+
 /// Returns whether the registry in the image's name responds and has the digest.
 pub(crate) async fn has_image(
     resolver: &dyn ImageResolver,
@@ -32,8 +45,12 @@ pub(crate) async fn has_image(
     name: &str,
     digest: &str,
 ) -> bool {
-    let login = login_for(view, name).map(PayloadContent::bytes);
-    !is_project_image(name) && !resolver.registry_platforms(name, digest, login).await.is_empty()
+    let login = login_for(view, None, name);
+    !is_project_image(name)
+        && !resolver
+            .registry_platforms(name, digest, login.as_deref())
+            .await
+            .is_empty()
 }
 
 /// Returns the digests that services need and that their registries confirm in time.
@@ -74,7 +91,7 @@ pub(crate) async fn check_rollback(
         } else {
             let pinned = with_digest(&name, &digest);
             match resolver
-                .resolve(&pinned, login_for(view, &name).map(PayloadContent::bytes))
+                .resolve(&pinned, login_for(view, Some(&service), &name).as_deref())
                 .await
             {
                 Ok(_) => return Ok(()),

@@ -1,39 +1,41 @@
 //! Keeps each floating address on a node that can serve it, while this manager leads.
 //!
-//! Nodes learn their addresses with their membership. The leader asks the holder every second whether it is still fit.
+//! Nodes learn their addresses with their membership. The leader asks the holder every second whether it is still fit, and
+//! how well it serves visitors.
+
+mod survey;
 
 use crate::{
     driver::DriverHandle,
     leader::{LeaderTask, hooks},
     routing::NodeRouter,
 };
-use futures::{
-    StreamExt as _,
-    stream::{self, FuturesUnordered},
-};
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use shoal_api::v1;
 use shoal_core::{
-    model::{FloatingAddress, Node, NodeId},
+    model::{FloatingAddress, Node, NodeId, NodeState},
     request::{AddressChange, HookRun, Request, RoutingChange},
     routing::floating,
     store::StoreView,
 };
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use survey::Verdict;
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, sleep_until},
 };
 
 /// The interval at which the store is read, which bounds the delay after a node is marked down.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Covers a node's probe for another machine with the address.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// A holder is compared with the other nodes once its checks have been bad for this long. A shorter fault may mean that
+/// its proxy is restarting.
+const FAULT_TIME: Duration = Duration::from_secs(2);
 
-/// A holder is replaced after this many bad checks in a row. Fewer may mean that its proxy is restarting.
-const MAX_BAD_CHECKS: u32 = 3;
-const CONCURRENT_CHECKS: usize = 8;
+/// How long a drained holder may keep the address for its open requests, and the pause between its attempts to give it up.
+const MAX_DRAIN: Duration = Duration::from_secs(30);
+const DRAIN_PAUSE: Duration = Duration::from_secs(2);
 
 /// A provider cannot reject an old holder's late call, so the hook repeats.
 const HOOK_INTERVAL: Duration = Duration::from_secs(60);
@@ -80,61 +82,6 @@ impl LeaderTask for AddressKeeper {
 }
 
 impl AddressKeeper {
-    /// Returns the best candidate that can take the address, or why there is none.
-    pub(crate) async fn find_holder(&self, it: &Assignment) -> Result<NodeId, String> {
-        let view = self.handle.view();
-        let mut candidates = floating::candidates(&view, &it.state.spec);
-        if let Some(holder) = it
-            .state
-            .holder
-            .as_ref()
-            .filter(|_| !it.state.spec.hook.is_empty())
-        {
-            // Take turns, so that each node's hook is tried.
-            candidates.sort_by_key(|node| (node.id <= *holder, node.id.clone()));
-        }
-        let checks = Vec::from_iter(candidates.into_iter().map(|node| async {
-            (
-                node.id.clone(),
-                node.name().to_owned(),
-                self.check(it, &node.id, false, false).await,
-            )
-        }));
-        let (mut checks, mut first) = (stream::iter(checks).buffered(CONCURRENT_CHECKS), None);
-        while let Some((id, name, response)) = checks.next().await {
-            match response.map_or_else(|| "it does not respond".to_owned(), |it| it.obstacle) {
-                obstacle if obstacle.is_empty() => return Ok(id),
-                obstacle => {
-                    first.get_or_insert(format!("no node can take the address; on {name}, {obstacle}"))
-                }
-            };
-        }
-        Err(first.unwrap_or_else(|| {
-            "no active node matches the constraints of the address and of --route-nodes".to_owned()
-        }))
-    }
-
-    pub(crate) async fn check(
-        &self,
-        it: &Assignment,
-        node: &NodeId,
-        holds: bool,
-        probe: bool,
-    ) -> Option<v1::CheckAddressResponse> {
-        let request = v1::CheckAddressRequest {
-            address: Some(node_address(it.address, &it.state, holds)),
-            needs_proxy: floating::needs_proxy(&self.handle.view()),
-            probe,
-        };
-        Some(
-            timeout(CHECK_TIMEOUT, self.nodes.client(node).check_address(request))
-                .await
-                .ok()?
-                .ok()?
-                .into_inner(),
-        )
-    }
-
     /// Looks after an address until its generation ends, or its holder's eligibility changes.
     async fn keep(&self, it: Assignment) -> IpAddr {
         let eligible_holder = || {
@@ -168,29 +115,58 @@ impl AddressKeeper {
         holder: Option<&NodeId>,
         hook: &watch::Sender<Option<String>>,
     ) {
-        let (generation, mut bad_checks) = (it.state.generation, 0);
+        if holder.is_none() {
+            self.let_requests_finish(it).await;
+        }
+        let mut bad_since = None;
         loop {
-            // A holder that does not respond is left to the heartbeats.
-            let obstacle = match holder {
-                Some(node) => self.check(it, node, true, false).await.map(|it| it.obstacle),
-                None => None,
+            let start = Instant::now();
+            let verdict = match holder {
+                Some(node) => self.examine_holder(it, node).await,
+                None => Verdict::Unfit(None),
             };
-            let is_fit = obstacle.as_ref().map(String::is_empty);
-            bad_checks = if is_fit == Some(false) { bad_checks + 1 } else { 0 };
-            let mut error = hook.borrow().clone().filter(|_| is_fit == Some(true));
-            if holder.is_none() || bad_checks >= MAX_BAD_CHECKS {
-                match self.find_holder(it).await {
-                    Ok(node) => {
-                        tracing::info!(address = %it.address, %node, obstacle, "moving a floating address");
-                        self.report(it, obstacle).await;
-                        self.propose(it.address, AddressChange::Assign { generation, node })
-                            .await;
-                    }
-                    Err(reason) => error = Some(reason),
-                }
+            let mut error = hook.borrow().clone().filter(|_| verdict.is_holding());
+            bad_since = verdict.is_bad().then(|| bad_since.unwrap_or(start));
+            if holder.is_none() || bad_since.take_if(|since| since.elapsed() >= FAULT_TIME).is_some() {
+                error = self.replace_holder(it, verdict).await.err().or(error);
             }
             self.report(it, error).await;
-            sleep(CHECK_INTERVAL).await;
+            sleep_until(start + CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Moves the address away from an unfit holder, or to a node that serves visitors better.
+    async fn replace_holder(&self, it: &Assignment, verdict: Verdict) -> Result<(), String> {
+        let node = match &verdict {
+            Verdict::Unfit(_) => Some(self.find_holder(it).await?),
+            Verdict::Fit(reach) | Verdict::Silent(reach) => self.find_better(it, reach).await,
+        };
+        if let Some(node) = node {
+            tracing::info!(address = %it.address, %node, ?verdict, "moving a floating address");
+            if let Verdict::Unfit(obstacle) = verdict {
+                self.report(it, obstacle).await;
+            }
+            let generation = it.state.generation;
+            self.propose(it.address, AddressChange::Assign { generation, node })
+                .await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the address can leave a holder that still works, such as a drained one, without breaking a request.
+    async fn let_requests_finish(&self, it: &Assignment) {
+        let works = |id: &&NodeId| {
+            let view = self.handle.view();
+            let node = view.node(id);
+            node.is_some_and(|node| node.status.state == NodeState::Ready && !node.status.avoided)
+        };
+        let deadline = Instant::now() + MAX_DRAIN;
+        while let Some(node) = it.state.holder.as_ref().filter(works)
+            && Instant::now() < deadline
+            && self.find_holder(it).await.is_ok()
+            && self.is_busy(it, node).await
+        {
+            sleep(DRAIN_PAUSE).await;
         }
     }
 

@@ -10,6 +10,7 @@ use http::{HeaderName, Request, Response, header::HOST};
 use http_body_util::{BodyStream, StreamBody};
 use hyper_util::rt::TokioIo;
 use shoal_api::{
+    call::{SendError, SharedChannel},
     convert::{Details, HINT_RETRY, refusal_details, status},
     forward::FORWARD_PORT_PATH,
     limits::{CHUNK_BYTES, MAX_MESSAGE_BYTES},
@@ -39,7 +40,7 @@ use tonic::{
     body::Body,
     transport::{Channel, Endpoint, Uri},
 };
-use tower::{Service, ServiceExt as _};
+use tower::Service;
 
 /// The metadata key that selects the node: an id, a host name or an id prefix.
 pub(crate) const NODE_HEADER: HeaderName = HeaderName::from_static("shoal-node");
@@ -62,9 +63,7 @@ struct Connections(Mutex<BTreeMap<NodeId, NodeConnection>>);
 
 #[derive(Clone, Debug)]
 struct NodeConnection {
-    channel: Channel,
-    /// The error with which the node ended the stream, if any.
-    failure: Arc<Mutex<Option<Details>>>,
+    channel: SharedChannel,
     last_used: Instant,
 }
 
@@ -144,49 +143,50 @@ impl NodeRouter {
             None | Some("self") => self.own.clone(),
             Some(reference) => self.resolve_node(reference).await?,
         };
-        let mut connection = match request.uri().path() {
-            // A client that stops reading would use up the flow-control window of a shared connection.
-            FORWARD_PORT_PATH => self.open(&node).await?,
-            _ => self.connection(&node).await?,
-        };
-        let response = match connection.channel.ready().await {
-            Ok(channel) => channel.call(request.map(without_empty_frames)).await,
-            Err(error) => Err(error),
-        };
-        response.map_err(|error| {
-            self.connections.lock().remove(&node);
-            let failure = connection
-                .failure
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take();
-            let lost = || {
-                let message = format!("the connection to node {node} broke: {error}");
-                Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY)
-            };
-            status(failure.unwrap_or_else(lost))
-        })
-    }
-
-    async fn open(&self, node: &NodeId) -> Result<NodeConnection, Status> {
+        // A client that stops reading would use up the flow-control window of a shared connection.
+        let is_shared = request.uri().path() != FORWARD_PORT_PATH;
+        let cached = self
+            .connections
+            .lock()
+            .get_mut(&node)
+            .filter(|_| is_shared)
+            .map(|cached| {
+                cached.last_used = Instant::now();
+                cached.channel.clone()
+            });
         let failure = Arc::default();
-        let channel = connect(&self.broker, node, Arc::clone(&failure)).await?;
-        Ok(NodeConnection {
-            channel,
-            failure,
-            last_used: Instant::now(),
+        let open = async {
+            let channel = SharedChannel::new(connect(&self.broker, &node, Arc::clone(&failure)).await?);
+            if is_shared {
+                self.cache(&node, channel.clone());
+            }
+            Ok(channel)
+        };
+        let response = SharedChannel::send(cached, open, request.map(without_empty_frames)).await;
+        response.map_err(|error| {
+            self.disconnect(&node);
+            let reason = match error {
+                SendError::Connect(status) => return status,
+                SendError::Broken(reason) => reason,
+            };
+            let failure = failure.lock().unwrap_or_else(PoisonError::into_inner).take();
+            status(failure.unwrap_or_else(|| {
+                let view = self.handle.view();
+                let name = view.node(&node).map_or(node.as_str(), |node| node.name());
+                let message = format!("the connection to node {name} broke: {reason}");
+                Details::new(ErrorCode::Unavailable, message).with_hint(HINT_RETRY)
+            }))
         })
     }
 
-    async fn connection(&self, node: &NodeId) -> Result<NodeConnection, Status> {
-        if let Some(cached) = self.connections.lock().get_mut(node) {
-            cached.last_used = Instant::now();
-            return Ok(cached.clone());
+    fn cache(&self, node: &NodeId, channel: SharedChannel) {
+        let connection = NodeConnection {
+            channel,
+            last_used: Instant::now(),
+        };
+        if self.connections.lock().insert(node.clone(), connection).is_none() {
+            tokio::spawn(evict_when_idle(Arc::clone(&self.connections), node.clone()));
         }
-        let connection = self.open(node).await?;
-        self.connections.lock().insert(node.clone(), connection.clone());
-        tokio::spawn(evict_when_idle(Arc::clone(&self.connections), node.clone()));
-        Ok(connection)
     }
 }
 

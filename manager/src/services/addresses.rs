@@ -38,7 +38,7 @@ impl FloatingAddresses for AddressesService {
             let node = self.0.find_holder(&new).await.map_err(invalid)?;
             let probe = self
                 .0
-                .check(&new, &node, false, true)
+                .probe(&new, &node)
                 .await
                 .filter(|it| it.obstacle.is_empty());
             let owner = probe

@@ -276,6 +276,16 @@ fn unknown_node(node: &str) -> Status {
     status(Details::new(ErrorCode::Forbidden, message).with_hint("join it again with a token"))
 }
 
+/// Returns the node that an earlier join with this key has created, if its machine never received the response.
+fn unfinished_join(view: &StoreView, role: Role, key: [u8; 32]) -> Option<NodeId> {
+    let mut unseen = view
+        .nodes()
+        .filter(|node| node.description.is_none() && node.spec.role == role);
+    unseen
+        .find(|node| node.key_digest == Some(key))
+        .map(|node| node.id.clone())
+}
+
 fn new_node(id: NodeId, role: Role, availability: Availability, key_digest: [u8; 32]) -> Node {
     Node {
         id,
@@ -329,7 +339,9 @@ impl Ca for CaService {
         let (cluster, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
         let id = parse_request_id(&message.request_id)?;
         let digest = key_digest(&message.csr).map_err(identity_error_status)?;
-        let node = new_node(self.new_node_id(), role, availability, digest);
+        let unfinished = unfinished_join(&self.handle.view(), role, digest);
+        let node_id = unfinished.clone().unwrap_or_else(|| self.new_node_id());
+        let node = new_node(node_id, role, availability, digest);
         // Sign first, so that a request that cannot be signed leaves no node behind.
         let identity = Identity::node(cluster.clone(), node.id.clone(), role);
         let certificate = self.issue(&message.csr, &identity).await?;
@@ -339,7 +351,10 @@ impl Ca for CaService {
             address: message.address,
             at: Instant::now(),
         };
-        let node_id = self.add_node(node, claim, id, ticket).await?;
+        let node_id = match unfinished {
+            Some(node_id) => node_id,
+            None => self.add_node(node, claim, id, ticket).await?,
+        };
         let renewed = self
             .certify(&node_id, &message.csr, Some((identity, certificate)))
             .await?;

@@ -8,7 +8,10 @@ use super::{control::write::parse_request_id, write_error_status};
 use crate::{
     access::caller_node,
     driver::DriverHandle,
-    images::{CopyTargets, ImageDistributor, ImageFinder, ImageLocation, SourceAssignment, task_needing},
+    images::{
+        CopyTargets, ImageDistributor, ImageFinder, ImageLocation, SourceAssignment, registries::login_for,
+        task_needing,
+    },
     routing::NodeRouter,
 };
 use shoal_api::{
@@ -18,7 +21,7 @@ use shoal_api::{
 use shoal_core::{
     model::{NodeId, Role, TaskId},
     plan::dispatcher::Position,
-    store::registry::{image_registry, login_for, store_login_request},
+    store::registry::{image_registry, store_login_request},
 };
 use tonic::{Request, Response, Status, Streaming};
 
@@ -162,9 +165,30 @@ impl Images for ImagesService {
         let login = message
             .login
             .ok_or_else(|| Malformed::new("login", "is missing"))?;
-        let id = parse_request_id(&message.request_id)?;
-        let write = store_login_request(&self.handle.view(), &login.registry, login.credential.into());
-        self.handle.propose(write, id).await.map_err(write_error_status)?;
+        if login.registry.contains('/') {
+            return Err(Malformed::new("login.registry", "expected a host with an optional port").into());
+        }
+        // Repeating these writes changes nothing, so the request's ID need not cover them.
+        parse_request_id(&message.request_id)?;
+        for owner in message
+            .services
+            .iter()
+            .map(|name| Some(name.as_str()))
+            .chain([None])
+        {
+            let write = store_login_request(
+                &self.handle.view(),
+                &login.registry,
+                owner,
+                login.credential.clone().into(),
+            );
+            if let Some(write) = write {
+                self.handle
+                    .propose(write, None)
+                    .await
+                    .map_err(write_error_status)?;
+            }
+        }
         let position = Some(Position::of(&self.handle.view()).into());
         Ok(Response::new(v1::KeepLoginResponse { position }))
     }
@@ -187,12 +211,13 @@ impl ImagesService {
     /// Returns the login that a node needs to pull this image of a task from its registry.
     fn login(&self, task: &TaskId, digest: &str) -> Option<v1::RegistryLogin> {
         let view = self.handle.view();
-        let revision = view.revision(&view.task(task)?.revision_key())?;
+        let task = view.task(task)?;
+        let (revision, service) = (view.revision(&task.revision_key())?, view.service(&task.service)?);
         let mut images = revision.task.container.images();
         let (image, _) = images.find(|(_, known)| *known == Some(digest))?;
         Some(v1::RegistryLogin {
             registry: image_registry(image).to_owned(),
-            credential: login_for(&view, image)?.bytes().to_vec(),
+            credential: login_for(&view, Some(&service.spec.name), image)?,
         })
     }
 

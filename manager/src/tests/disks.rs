@@ -57,6 +57,20 @@ fn leader_stays_if_its_slow_write_ends_soon_after_the_followers() {
     assert_eq!((lab.leader(), lab.machine(1).term()), (Some(1), term));
 }
 
+#[test]
+fn replaces_leader_whose_every_write_takes_a_second() {
+    let mut lab = Lab::with_voters(3);
+    let writes = (1..20).find(|number| {
+        lab.hung.insert(1);
+        lab.submit(1, |token| create(token, &format!("slow-{number}")));
+        lab.tick(20);
+        lab.repair_disk(1);
+        lab.tick(5);
+        lab.leader().is_some_and(|leader| leader != 1)
+    });
+    assert!(matches!(writes, Some(4..=8)), "{writes:?}");
+}
+
 fn create(token: Token, name: &str) -> Input {
     Input::Propose {
         token,

@@ -93,3 +93,14 @@ fn a_long_heartbeat_period_lengthens_the_election_timeout() {
         "{ticks} ticks"
     );
 }
+
+#[test]
+fn a_leader_that_keeps_lagging_hands_over() {
+    let mut lab = Lab::with_voters(3);
+    for reports in 1..=12 {
+        lab.input(1, Input::Lagging);
+        lab.tick(15);
+        assert_eq!(lab.leader() == Some(1), reports < 8, "after {reports} reports");
+    }
+    assert!(lab.leader().is_some());
+}

@@ -29,6 +29,7 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     if let Some(login) = login_for(request.login(), &reference) {
         let rpc = v1::KeepLoginRequest {
             login: Some(login),
+            services: Vec::new(),
             request_id: request_id(),
         };
         app.shoald.images().keep_login(rpc).await?;

@@ -76,7 +76,7 @@ impl Roles {
         // failure is not fatal yet, because a worker needs no port.
         let listener = bind(spec.listen.unwrap_or(self.config.listen)).await;
         let listen = listener.as_ref().ok().map(|(_, listen)| *listen);
-        let mut identity = match request_identity(&spec, listen).await {
+        let mut identity = match request_identity(&spec, listen, &self.config.state("join-key")).await {
             Ok(identity) => identity,
             Err(error) => {
                 return Err(match listener {

@@ -9,6 +9,7 @@ use super::transfer::ExportError;
 use super::{InitSpec, JOIN_TIMEOUT, Roles, RolesError, transfer};
 use crate::identity::{Identity, Membership};
 use crate::router::ManagerRoute;
+use shoal_api::{convert::error_details, v1::ErrorCode};
 use shoal_core::error_chain;
 use shoal_core::model::{ClusterId, Role, short_container_id};
 use shoal_core::store::transfer::NodeContainers;
@@ -20,6 +21,9 @@ use tokio::time::timeout;
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for demotion with `--force`, where the cluster may be gone.
 const FORCED_DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long to wait for the new role after the node's own manager has failed to answer, as it does while it stops.
+const STOPPING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The arguments of `cluster leave`.
 #[derive(Clone, Copy, Debug)]
@@ -166,15 +170,20 @@ impl Roles {
             DEMOTION_TIMEOUT
         };
         let demotion = async {
-            let mut manager = LocalManager::from_route(&self.route).ok_or(RolesError::NoLeader)?;
-            manager.demote(force).await?;
-            // This cannot fail: the sender lives as long as the roles.
-            drop(
-                state
-                    .wait_for(|member| member.membership.role == Role::Worker)
-                    .await,
+            let request = async {
+                let mut manager = LocalManager::from_route(&self.route).ok_or(RolesError::NoLeader)?;
+                manager.demote(force).await
+            };
+            let result = request.await;
+            let patience = result.as_ref().err().map_or(limit, patience_after);
+            let demoted = timeout(
+                patience,
+                state.wait_for(|member| member.membership.role == Role::Worker),
             );
-            Ok(())
+            demoted
+                .await
+                .map(drop)
+                .or_else(|_elapsed| result.and(Err(RolesError::NoLeader)))
         };
         match timeout(limit, demotion).await {
             Ok(Ok(())) => Ok(()),
@@ -228,5 +237,18 @@ impl Roles {
             cluster,
             epoch: recovered.epoch,
         })
+    }
+}
+
+/// Returns how long the node may still become a worker after its request for that has failed. It also fails if a user has
+/// just demoted the node, because a worker may not make it.
+fn patience_after(error: &RolesError) -> Duration {
+    let RolesError::Refused(status) = error else {
+        return STOPPING_TIMEOUT;
+    };
+    match error_details(status).code() {
+        ErrorCode::Forbidden => DEMOTION_TIMEOUT,
+        ErrorCode::Unavailable | ErrorCode::OutcomeUnknown | ErrorCode::NotLeader => STOPPING_TIMEOUT,
+        _ => Duration::ZERO,
     }
 }

@@ -48,7 +48,7 @@ impl Reconnect {
         if self.replace {
             (membership.listen, membership.advertise, membership.data_path) = (None, None, None);
         }
-        membership.suggested_managers = self.managers;
+        (membership.suggested_managers, membership.joined_from) = (self.managers, None);
         membership.listen = self.listen.or(membership.listen);
         membership.advertise = self.advertise.or(membership.advertise.take());
         membership.data_path = self.data_path.or(membership.data_path);

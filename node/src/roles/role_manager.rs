@@ -13,7 +13,7 @@ use crate::address;
 use crate::identity::{Identity, Membership};
 use crate::interfaces::Interfaces;
 use crate::key_file::UnlockKey;
-use crate::location::{Location, record_interfaces};
+use crate::location::{Location, record_interfaces, record_source};
 use crate::renewal::{
     Renewed, confirm_roots, has_expired, now, renew, renewal_due, wait_until, wait_until_premature,
 };
@@ -269,7 +269,8 @@ impl RoleManager {
 
     fn record_interfaces(&mut self) -> bool {
         let (membership, listen) = (&mut self.identity.membership, self.host.config.listen);
-        Interfaces::list().is_ok_and(|host| record_interfaces(membership, listen, &host))
+        record_source(membership)
+            | Interfaces::list().is_ok_and(|host| record_interfaces(membership, listen, &host))
     }
 
     fn retire(&self) {

@@ -58,6 +58,8 @@ pub struct NetStatus {
     /// The path MTU, as `[measured, expected]`, of each node for which it is lower than expected. Paths
     /// through the WireGuard mesh are keyed by the node's mesh address.
     pub path_mtus: BTreeMap<IpAddr, [u32; 2]>,
+    /// The ports of routes that the host's firewall closes.
+    pub closed_ports: BTreeSet<u16>,
     /// The facts that decide what these findings mean.
     pub topology: Topology,
 }
@@ -100,8 +102,21 @@ pub struct Problem {
     pub description: String,
     /// The command or setting that would fix the problem.
     pub remedy: String,
-    /// Whether the only fault is that a peer is far away.
-    pub is_distance: bool,
+    /// How much the problem matters.
+    pub effect: Effect,
+}
+
+/// What a problem means for traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// Some traffic does not arrive.
+    Blocking,
+    /// Traffic arrives, but not as well as it could.
+    Degrading,
+    /// A peer is far away.
+    Distance,
+    /// The host has turned IPv6 off.
+    NoIpv6,
 }
 
 /// Maximum length in bytes of a problem's description or remedy. Slightly below what the managers accept.
@@ -118,8 +133,12 @@ impl Problem {
         Self {
             description: sanitize_line(description, MAX_TEXT_LEN),
             remedy: sanitize_line(remedy, MAX_TEXT_LEN),
-            is_distance: false,
+            effect: Effect::Blocking,
         }
+    }
+
+    fn with_effect(self, effect: Effect) -> Self {
+        Self { effect, ..self }
     }
 }
 
@@ -140,14 +159,40 @@ pub(crate) fn sanitize_line(text: &str, max: usize) -> String {
     format!("{}…", &printed[..cut])
 }
 
-/// Describes a firewall chain that blocks forwarding and that Shoal must not modify.
-fn firewall_problem(chain: &ForeignChain, link: &str) -> Problem {
-    let family = match chain.family {
+fn family_name(chain: &ForeignChain) -> &'static str {
+    match chain.family {
         2 => "ip",
         10 => "ip6",
         _ => "inet",
-    };
-    let (table, name) = (&chain.table, &chain.chain);
+    }
+}
+
+/// Describes a firewall chain that keeps visitors away from the proxy.
+fn closed_ports_problem(chain: &ForeignChain, ports: &BTreeSet<u16>) -> Problem {
+    let (family, table, name) = (family_name(chain), &chain.table, &chain.chain);
+    let ports = Vec::from_iter(ports.iter().map(ToString::to_string));
+    let commands = ports.iter().map(|port| match table.as_str() {
+        plan::FIREWALLD => format!("firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload"),
+        _ if chain
+            .rules
+            .iter()
+            .flat_map(|rule| &rule.jump)
+            .any(|name| name.starts_with("ufw")) =>
+        {
+            format!("ufw allow {port}/tcp")
+        }
+        _ => format!("add a rule to that chain that accepts TCP port {port}"),
+    });
+    let description = format!(
+        "visitors cannot reach the routes: the firewall chain {name} of the table {family} {table} closes TCP port {}",
+        ports.join(" and ")
+    );
+    Problem::new(&description, &Vec::from_iter(commands).join("; "))
+}
+
+/// Describes a firewall chain that blocks forwarding and that Shoal must not modify.
+fn firewall_problem(chain: &ForeignChain, link: &str) -> Problem {
+    let (family, table, name) = (family_name(chain), &chain.table, &chain.chain);
     let description = format!(
         "the firewall chain {name} of the table {family} {table} drops forwarded packets, including \
          container traffic"
@@ -338,6 +383,7 @@ fn overlap_problem(by: &str, network: &NetworkId, routes: &[Prefix]) -> Problem 
         "recreate the network with another subnet (`shoal network create --subnet`), or remove that \
          route",
     )
+    .with_effect(Effect::Degrading)
 }
 
 impl Engine {
@@ -369,6 +415,11 @@ impl Engine {
         });
         self.status.lost = lost.collect();
         self.status.problems = self.problems();
+        self.status.closed_ports = self
+            .closed_ports()
+            .into_iter()
+            .flat_map(|(_, ports)| ports)
+            .collect();
         self.status.routes = self.routes();
         self.status.topology = Topology::of(&self.desired.tables.others, &self.observed);
         if self.status.mesh.is_none() {
@@ -387,19 +438,33 @@ impl Engine {
                 .iter()
                 .map(|family| legacy_problem(*family, &link)),
         );
+        let closed = self.closed_ports();
+        problems.extend(
+            closed
+                .iter()
+                .map(|(chain, ports)| closed_ports_problem(chain, ports)),
+        );
         problems.extend(self.overlap_problems());
         problems.extend(self.persistent_failure());
         problems.extend(self.mesh_problems());
         let pools = &self.desired.tables.node.pools;
         let v6 = pools.iter().any(|pool| !pool.address().is_ipv4());
         if v6 && !self.observed.has_v6(Side::Host) {
-            problems.push(Problem::new(
+            let problem = Problem::new(
                 "the host has no IPv6: containers can use it only with each other",
                 "sysctl -w net.ipv6.conf.all.disable_ipv6=0",
-            ));
+            );
+            problems.push(problem.with_effect(Effect::NoIpv6));
         }
         problems.sort();
         problems
+    }
+
+    fn closed_ports(&self) -> Vec<(&ForeignChain, BTreeSet<u16>)> {
+        match &self.desired.tables.node.visited_ports {
+            ports if ports.is_empty() => Vec::new(),
+            ports => plan::closed_ports::find(ports, &self.observed),
+        }
     }
 
     /// Returns the host routes of other programs that overlap the subnets in use.

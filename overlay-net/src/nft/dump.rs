@@ -3,10 +3,12 @@
 //! Rules are not decoded; they are identified by their comments.
 
 mod foreign;
+mod ports;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::foreign::{ForeignChain, ForeignRule, LinkMatch};
+pub use self::ports::PortMatch;
 use super::operation::{BaseChain, ChainType, SetDefinition, SetValue, TableName};
 use super::transaction::NftSocket;
 use super::value::{Data, Family, Hook, Key, Verdict, Word};

@@ -120,6 +120,25 @@ impl Expression {
         })
     }
 
+    /// Loads the packet's hop limit, which IPv4 calls its time to live.
+    pub fn hop_limit(family: Family, into: Register) -> Self {
+        Self::network(hop_limit_offset(family), 1, into)
+    }
+
+    /// Sets the packet's hop limit.
+    pub fn set_hop_limit(family: Family, from: Register) -> Self {
+        Self::new("payload", |m| {
+            m.u32_be(5, from.number())
+                .u32_be(2, 1)
+                .u32_be(3, hop_limit_offset(family))
+                .u32_be(4, 1);
+            // Only IPv4 has a header checksum (NFT_PAYLOAD_CSUM_INET).
+            if family == Family::V4 {
+                m.u32_be(6, 1).u32_be(7, 10);
+            }
+        })
+    }
+
     /// Disables connection tracking for the packet (`notrack`).
     pub fn untracked() -> Self {
         Self::new("notrack", |_| {})
@@ -419,6 +438,13 @@ impl Expression {
         Self::new("reject", |m| {
             m.u32_be(1, 0).u8(2, code);
         })
+    }
+}
+
+fn hop_limit_offset(family: Family) -> u32 {
+    match family {
+        Family::V4 => 8,
+        Family::V6 => 7,
     }
 }
 

@@ -23,6 +23,13 @@ pub(super) const MTU_STEPS: [u32; 7] = [0, 8, 50, 80, 100, 120, 220];
 /// Number of rounds that must lose only the large probes before the path MTU is lowered. A single one may be
 /// chance.
 const MTU_CONFIRM_ROUNDS: u32 = 2;
+/// That number on a path which also loses small probes.
+const LOSSY_MTU_CONFIRM_ROUNDS: u32 = 12;
+/// A link with a larger MTU has jumbo frames, which a gateway cuts to the size of Ethernet.
+const MAX_ORDINARY_MTU: u32 = 2000;
+/// The sizes that replace the last three steps on such a link: what remains of 1,500 bytes in the plain tunnel and in the
+/// mesh, and the minimum of IPv6.
+const SIZES_BELOW_JUMBO: [u32; 3] = [1450, 1420, 1280];
 /// Number of back-to-back rounds in an on-demand check.
 const CHECK_ROUNDS: u32 = 6;
 /// Interval between those rounds, long enough for probes of every size to be acknowledged.
@@ -100,6 +107,16 @@ pub(super) struct Path {
     quality: PathQuality,
     /// Remaining rounds of an on-demand check.
     pub(super) check_rounds: u32,
+}
+
+/// Returns the size of the probes for one of the `MTU_STEPS`.
+pub(super) fn probe_size(link_mtu: u32, reduction: u32) -> u32 {
+    let mut replaced = MTU_STEPS
+        .into_iter()
+        .rev()
+        .zip(SIZES_BELOW_JUMBO.into_iter().rev());
+    let replacement = replaced.find(|(step, _)| *step == reduction && link_mtu > MAX_ORDINARY_MTU);
+    replacement.map_or(link_mtu.saturating_sub(reduction), |(_, size)| size)
 }
 
 impl Paths {
@@ -304,7 +321,14 @@ impl Path {
     /// Returns whether enough rounds agree on the path MTU.
     fn is_measured(&self) -> bool {
         self.number > u64::from(MTU_CONFIRM_ROUNDS)
-            && (self.reduced_rounds == 0 || self.reduced_rounds >= MTU_CONFIRM_ROUNDS)
+            && (self.reduced_rounds == 0 || self.reduced_rounds >= self.confirming_rounds())
+    }
+
+    fn confirming_rounds(&self) -> u32 {
+        match self.quality.has_loss() {
+            true => LOSSY_MTU_CONFIRM_ROUNDS,
+            false => MTU_CONFIRM_ROUNDS,
+        }
     }
 
     /// Updates the path MTU from the last round, in which at least one probe was acknowledged.
@@ -315,8 +339,15 @@ impl Path {
             return;
         }
         self.reduced_rounds += 1;
-        if self.reduced_rounds >= MTU_CONFIRM_ROUNDS {
-            let step = largest_acked.map_or(MTU_STEPS.len() - 1, usize::from);
+        let rounds = self.confirming_rounds();
+        if self.reduced_rounds >= rounds {
+            // On a lossy path, one round can miss the largest size that fits.
+            let earlier = self
+                .quality
+                .largest_acked(rounds)
+                .filter(|_| self.quality.has_loss());
+            let acked = largest_acked.map(usize::from).into_iter().chain(earlier);
+            let step = acked.min().unwrap_or(MTU_STEPS.len() - 1);
             self.mtu_reduction = MTU_STEPS.get(step).copied().unwrap_or_default();
         }
     }
@@ -350,6 +381,40 @@ mod tests {
             probed.push(node);
         }
         probed
+    }
+
+    #[test]
+    fn packet_loss_lowers_no_mtu_and_hides_no_narrow_path() {
+        for (first_fitting_step, reduction) in [(0, None), (3, Some(80))] {
+            let (node, start) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
+            let (mut paths, mut random, mut found) = (Paths::default(), 1_u32, None);
+            paths.set_nodes(&[node].into(), &BTreeSet::new(), start);
+            for _ in 0..2000 {
+                let now = paths.next_deadline().unwrap();
+                let (_, round) = paths.begin_due_round(now).unwrap();
+                let sizes = u8::try_from(round.sizes).unwrap();
+                for step in (first_fitting_step..sizes).map(Some).chain([None]) {
+                    random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+                    if random > u32::MAX / 4 {
+                        paths.update(node, |path| path.record_ack(round.number, step, now));
+                    }
+                }
+                found = paths.get(node).unwrap().findings(now).mtu_reduction;
+                assert!(
+                    found.is_none() || found == reduction,
+                    "{found:?} in round {}",
+                    round.number
+                );
+            }
+            assert_eq!(found, reduction);
+        }
+    }
+
+    #[test]
+    fn probes_on_a_jumbo_link_also_fit_through_an_ethernet_gateway() {
+        let sizes = |mtu| super::MTU_STEPS.map(|step| super::probe_size(mtu, step));
+        assert_eq!(sizes(8951), [8951, 8943, 8901, 8871, 1450, 1420, 1280]);
+        assert_eq!(sizes(1450), [1450, 1442, 1400, 1370, 1350, 1330, 1230]);
     }
 
     #[test]

@@ -78,6 +78,24 @@ impl PathQuality {
         answered.clone().count() >= MIN_ROUNDS && answered.all(|round| !round.acked.contains(&false))
     }
 
+    /// Returns whether a round has lost a probe that was smaller than an acknowledged one.
+    pub(super) fn has_loss(&self) -> bool {
+        let has_gap = |round: &Round| {
+            round
+                .acked
+                .iter()
+                .skip_while(|acked| !**acked)
+                .any(|acked| !acked)
+        };
+        self.rounds.iter().any(has_gap)
+    }
+
+    /// Returns the index of the largest padded probe that any of the last `rounds` got through.
+    pub(super) fn largest_acked(&self, rounds: u32) -> Option<usize> {
+        let largest = |round: &Round| round.acked.split_last()?.1.iter().position(|acked| *acked);
+        self.rounds.iter().take(rounds as usize).filter_map(largest).min()
+    }
+
     /// Returns the latest round-trip time.
     pub(super) fn rtt(&self) -> Option<Duration> {
         self.rounds.iter().find_map(|round| round.rtt)

@@ -140,14 +140,20 @@ pub(super) fn all(parts: impl IntoIterator<Item = Vec<Expression>>) -> Vec<Expre
     parts.into_iter().flatten().collect()
 }
 
+/// Matches TCP packets.
+pub(super) fn tcp() -> Vec<Expression> {
+    vec![
+        Expression::meta(Meta::Protocol, Register(0)),
+        Expression::compare(
+            Register(0),
+            Compare::Equal,
+            &[crate::desired::Protocol::Tcp.number()],
+        ),
+    ]
+}
+
 /// Returns two rules that reject a packet: TCP with a reset, anything else with `otherwise`. Unlike ICMP
 /// errors, resets are not rate-limited.
 pub(super) fn reject(otherwise: Expression) -> Vec<Vec<Expression>> {
-    let tcp = [crate::desired::Protocol::Tcp.number()];
-    let reset = vec![
-        Expression::meta(Meta::Protocol, Register(0)),
-        Expression::compare(Register(0), Compare::Equal, &tcp),
-        Expression::reset(),
-    ];
-    vec![reset, vec![otherwise]]
+    vec![all([tcp(), vec![Expression::reset()]]), vec![otherwise]]
 }

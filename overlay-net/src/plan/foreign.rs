@@ -136,7 +136,7 @@ fn default_position(chain: &ForeignChain) -> usize {
     chain.rules.len() - chain.rules.iter().rev().take_while(is_default).count()
 }
 
-fn drops_by_default(chain: &ForeignChain) -> bool {
+pub(super) fn drops_by_default(chain: &ForeignChain) -> bool {
     chain.drops || chain.rules.last().is_some_and(|rule| rule.stops_all)
 }
 

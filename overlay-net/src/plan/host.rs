@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::data_ports::{DataPortRules, OUTPUT};
-use super::firewall::{all, established, from, input_is, not_to, output_is, redirected, reject, then};
+use super::firewall::{
+    all, established, from, input_is, new_connection, not_to, output_is, redirected, reject, tcp, then, to,
+};
 use super::router::{BEFORE_OTHERS_NAT, OTHERS_NAT_OUT, address_type, backend, subnet_set};
 use super::ruleset::Ruleset;
 use super::{Phases, Scope, host_link, table};
@@ -31,6 +33,12 @@ pub(super) const SUBNETS: &str = "subnets";
 
 /// Slightly before other tools' filters, so that they need not see packets rejected here.
 const BEFORE_OTHERS_FILTER: i32 = -5;
+
+/// After connection tracking, and before DNAT has changed the destination.
+const BEFORE_DNAT: i32 = -120;
+
+/// `RTN_UNREACHABLE`.
+const KIND_UNREACHABLE: u32 = 7;
 
 pub(super) fn plan(
     tag: &Tag,
@@ -95,6 +103,14 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
         base(ChainType::Nat, Hook::Output, BEFORE_OTHERS_NAT),
         own,
     );
+    let arrivals = arrival_rules(&link, family, desired);
+    if !arrivals.is_empty() {
+        rules.chain(
+            "arrive",
+            base(ChainType::Filter, Hook::Prerouting, BEFORE_DNAT),
+            arrivals,
+        );
+    }
     let mut guards = DataPortRules::new(&mut rules, &link, family, desired, observed);
     // Masquerade egress, and also connections from containers to this host's published ports.
     guards
@@ -115,27 +131,49 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     if !guards.output.is_empty() {
         rules.chain(OUTPUT, filter(Hook::Output), guards.output);
     }
-    let open = match desired
-        .tables
-        .node
-        .open_host_ports
-        .contains(&crate::desired::ALL_HOST_PORTS)
-    {
-        true => input_is(&link),
-        false => all([
-            input_is(&link),
-            protocol_and_port(),
-            vec![Expression::member(OPEN, Register(0))],
-        ]),
+    guards.input.extend(input_rules(&link, family, desired));
+    rules.chain("input", filter(Hook::Input), guards.input);
+    rules
+}
+
+/// Returns the rules that admit containers only to the host's open ports.
+fn input_rules(link: &str, family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
+    let open_ports = &desired.tables.node.open_host_ports;
+    let open = match open_ports.contains(&crate::desired::ALL_HOST_PORTS) {
+        true => Vec::new(),
+        false => all([protocol_and_port(), vec![Expression::member(OPEN, Register(0))]]),
     };
-    let mut input = guards.input;
-    input.extend([
-        then(all([input_is(&link), established()]), &Verdict::Accept),
-        then(open, &Verdict::Accept),
-    ]);
-    let refused = reject(Expression::prohibited(family));
-    input.extend(refused.into_iter().map(|rule| all([input_is(&link), rule])));
-    rules.chain("input", filter(Hook::Input), input);
+    let accepted = [established(), open].map(|rule| then(rule, &Verdict::Accept));
+    let rules = accepted.into_iter().chain(reject(Expression::prohibited(family)));
+    rules.map(|rule| all([input_is(link), rule])).collect()
+}
+
+/// Returns the rules for connections that must not begin.
+fn arrival_rules(link: &str, family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
+    // The client repeats its first packet, which then reaches the address's next holder.
+    let moving = desired.tables.node.moving_addresses.iter();
+    let moving = moving.filter(|address| Family::of(**address) == family);
+    let mut rules = Vec::from_iter(moving.map(|address| {
+        then(
+            all([to(Prefix::host(*address)), tcp(), new_connection()]),
+            &Verdict::Drop,
+        )
+    }));
+    // The host's ICMP error arrives while `connect` still holds the socket, which ignores it until its next attempt a
+    // second later. A reset is queued instead.
+    if family == Family::V6 {
+        let refuse_without_route = vec![
+            Expression::fib(Fib::DestinationKind, Register(0)),
+            Expression::compare(Register(0), Compare::Equal, &KIND_UNREACHABLE.to_ne_bytes()),
+            Expression::reset(),
+        ];
+        rules.push(all([
+            input_is(link),
+            tcp(),
+            new_connection(),
+            refuse_without_route,
+        ]));
+    }
     rules
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::cross_node::CrossNodeRules;
-use super::firewall::{all, established, output_has_prefix, output_is, reject, then, to};
+use super::firewall::{all, established, input_is, output_has_prefix, output_is, reject, then, to};
 use super::ruleset::{Ruleset, update_members};
 use super::slots::{self, Balancer, BalancerKeys};
 use super::{Phases, ROUTER_LINK, Scope, bridging, from_host, table};
@@ -15,8 +15,8 @@ use crate::address::Addresses;
 use crate::desired::{Desired, Network, NetworkId, PortKey, Tag};
 use crate::nft::wire::{TYPE_IPV4, TYPE_IPV6, TYPE_MARK, TYPE_PROTOCOL, TYPE_SERVICE};
 use crate::nft::{
-    BaseChain, ChainType, Data, Expression, Family, Hook, Key, Register, SetDefinition, SetValue, TableState,
-    Verdict, Word, concatenated,
+    BaseChain, ChainType, Compare, Data, Expression, Family, Hook, Key, Register, SetDefinition, SetValue,
+    TableState, Verdict, Word, concatenated,
 };
 use crate::observed::{Observed, Side};
 
@@ -161,7 +161,11 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     rules.chain(
         "spoof",
         base(ChainType::Filter, Hook::Prerouting, BEFORE_TRACKING),
-        cross_node.anti_spoofing(family, desired),
+        [
+            vec![restore_last_hop(family)],
+            cross_node.anti_spoofing(family, desired),
+        ]
+        .concat(),
     );
     let spread = [vip_balancer(family), port_balancer(family)].map(|spread| {
         let mut steps = spread.load_key();
@@ -199,13 +203,26 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
             rule.extend(observed.timeout_policies.then(Expression::idle_timeouts));
             inner.push(then(rule, &Verdict::Accept));
         }
-        if !network.internal {
+        // A host without IPv6 would drop these packets silently.
+        if !network.internal && observed.families(Side::Host).contains(&family) {
             inner.push(then(output_is(ROUTER_LINK), &Verdict::Accept));
         }
         inner.extend(reject(Expression::prohibited(family)));
         rules.chain(&network_chain(id), None, inner);
     }
     rules
+}
+
+/// Returns the rule that lets a packet from the host pass the router on its last hop. Docker has one hop fewer, and EC2's
+/// metadata service allows for exactly that.
+fn restore_last_hop(family: Family) -> Vec<Expression> {
+    let restore = vec![
+        Expression::hop_limit(family, Register(0)),
+        Expression::compare(Register(0), Compare::Equal, &[1]),
+        Expression::load(Word::new(&[2]), Register(0)),
+        Expression::set_hop_limit(family, Register(0)),
+    ];
+    all([input_is(ROUTER_LINK), restore])
 }
 
 fn network_chain(network: &NetworkId) -> String {

@@ -384,7 +384,7 @@ fn mac(node: IpAddr) -> Mac {
 }
 
 /// Returns the mark of connections that came through a node, as the rules read it from the MAC address.
-fn mark(node: IpAddr) -> u32 {
+pub(crate) fn mark(node: IpAddr) -> u32 {
     u32::from_ne_bytes(node_bytes(node))
 }
 

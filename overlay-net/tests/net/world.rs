@@ -1,7 +1,7 @@
 //! The test host: its own network and mount namespace, an outside machine, containers, and simple servers and
 //! clients.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -122,7 +122,7 @@ pub(crate) fn tables() -> Tables {
             host: dual_stack("169.254.200.1", "fd00:1::1"),
             router: dual_stack("169.254.200.2", "fd00:1::2"),
             mtu: None,
-            open_host_ports: BTreeSet::new(),
+            ..NodeNet::default()
         },
         ..Tables::default()
     };

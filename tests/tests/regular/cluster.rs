@@ -31,6 +31,7 @@ mod pausing;
 mod placement;
 mod platforms;
 mod project_files;
+mod repeats;
 mod restarts;
 mod restore;
 mod secrets;

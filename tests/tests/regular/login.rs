@@ -156,6 +156,39 @@ fn check_expired_login(host: &Host, user: &str) -> Result<()> {
 }
 
 #[test]
+fn a_service_keeps_its_login_when_another_brings_a_wrong_one() -> Result<()> {
+    let host = Host::with_cluster("logins")?;
+    let registry = Registry::start_private(&host)?;
+    let (user, password) = Registry::LOGIN;
+    succeeds(
+        &host,
+        &["login", "-u", user, "--password-stdin", SERVER],
+        password,
+    )?;
+    succeeds(
+        &host,
+        &create("a", &["--with-registry-auth", "--replicas=0", IMAGE, "stamp"]),
+        "",
+    )?;
+    let wrong = format!(r#"{{"auths": {{"{SERVER}": {{"username": "former", "password": "expired"}}}}}}"#);
+    std::fs::write(host.dir().join("docker/config.json"), wrong)?;
+    fails(
+        &host,
+        &create("b", &["--with-registry-auth", IMAGE, "stamp"]),
+        "",
+        "former",
+    )?;
+
+    host.shoal(&["service", "scale", "a=1"])?;
+    host.wait_running("a", 1)?;
+    host.shoal(&["service", "rm", "--detach=false", "a"])?;
+    let secrets = host.shoal(&["secret", "ls"])?;
+    ensure!(!secrets.contains(&format!("{SERVER}/a")), "{secrets}");
+    drop(registry);
+    host.finish()
+}
+
+#[test]
 fn pushed_image_round_trips() -> Result<()> {
     let host = Host::with_busybox("push")?;
     let registry = Registry::start_private(&host)?;

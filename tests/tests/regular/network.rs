@@ -12,6 +12,7 @@ mod lifecycle;
 mod macvlan;
 mod names;
 mod ports;
+mod providers;
 mod reach;
 mod stacks;
 mod subnets;

@@ -32,6 +32,7 @@ volumes: {data: {}}
 
 const SETUP: &str = "echo 'it is $ecret' | shoal cluster setup prod root@198.51.100.11 ops@198.51.100.12";
 const PAGE: &str = "curl -sSk --noproxy '*' --connect-to ::198.51.100.13: https://shop.test";
+const FLOATING: &str = "198.51.100.50";
 const THIRD: &str = "root@198.51.100.13";
 
 /// Runs a script, and returns both of its outputs.
@@ -75,24 +76,29 @@ fn start_sshd(host: &Host, key: &str) -> Result<Background> {
     Ok(sshd)
 }
 
-#[test]
-fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
-    let lan = Lan::new()?;
-    let hosts = vec![lan.client("one")?, lan.client("two")?, lan.client("three")?];
-    let (laptop, s3) = (lan.client("laptop")?, S3Server::on_lan(&lan)?);
+/// Creates the user, with the programs and an SSH key. Returns the public key.
+fn prepare_laptop(laptop: &Host) -> Result<String> {
     shell(
-        &laptop,
+        laptop,
         "root",
         &format!(
             "useradd -m you; cp -r {}/dev /opt/shoal; strip /opt/shoal/shoal*",
             dist().display()
         ),
     )?;
-    let key = shell(
-        &laptop,
+    shell(
+        laptop,
         "you",
         "mkdir .ssh; cd .ssh; echo StrictHostKeyChecking accept-new >config; ssh-keygen -qN '' -t ed25519 -f id_ed25519; cat *.pub",
-    )?;
+    )
+}
+
+#[test]
+fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = vec![lan.client("one")?, lan.client("two")?, lan.client("three")?];
+    let (laptop, s3) = (lan.client("laptop")?, S3Server::on_lan(&lan)?);
+    let key = prepare_laptop(&laptop)?;
     let mut servers = hosts
         .iter()
         .map(|it| start_sshd(it, &key))
@@ -100,7 +106,7 @@ fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
     refuse_bad_servers(&laptop, &hosts[2])?;
 
     let setup = format!(
-        "{SETUP} {THIRD} --port 2400 --default-addr-pool 10.200.0.0/16 --dispatcher-heartbeat 3s --backup {} --keys-file /srv/keys",
+        "{SETUP} {THIRD} --port 2400 --address {FLOATING} --default-addr-pool 10.200.0.0/16 --dispatcher-heartbeat 3s --backup {} --keys-file /srv/keys",
         S3Server::url("prod")
     );
     laptop.write_file("/srv/keys", keys(&s3, "wrong"))?;
@@ -117,7 +123,7 @@ fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
         expect(&laptop, "env --default-signal=INT bash /srv/interrupt", step)?;
     }
     expect(&laptop, &setup, "is ready")?;
-    expect(&laptop, &setup, "is ready")?;
+    expect(&laptop, &setup, &format!("DNS records at {FLOATING}"))?;
     let other_pool = format!("! {SETUP} --default-addr-pool 10.9.0.0/16");
     expect(&laptop, &other_pool, "they are 10.200.0.0/16")?;
     expect(
@@ -127,6 +133,7 @@ fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
     )?;
 
     deploy_and_restore(&laptop)?;
+    expect(&laptop, &PAGE.replace("198.51.100.13", FLOATING), "open")?;
     upgrade_and_return(&laptop, &hosts)?;
     expect(&laptop, PAGE, "open")?;
     servers.remove(0);
@@ -203,6 +210,11 @@ fn refuse_bad_servers(laptop: &Host, third: &Host) -> Result<()> {
             "Open TCP 2377",
             "nft delete table inet own",
         ),
+        (
+            "nft 'table inet own { chain in { type filter hook input priority 0; udp dport 51877 drop; }; }'",
+            "its UDP port 51877",
+            "nft delete table inet own",
+        ),
     ] {
         shell(third, "root", fault)?;
         expect(laptop, &setup, part)?;
@@ -253,4 +265,32 @@ fn upgrade_and_return(laptop: &Host, hosts: &[Host]) -> Result<()> {
     ensure!(shell(&hosts[2], "root", "tail -c 4 /usr/libexec/shoal/shoal-data")? == "next");
     ensure!(containers()? == before);
     Ok(())
+}
+
+#[test]
+fn a_single_server_gets_another_address_when_the_cluster_grows() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = vec![lan.client("one")?, lan.client("two")?];
+    let laptop = lan.client("laptop")?;
+    let key = prepare_laptop(&laptop)?;
+    let servers = hosts
+        .iter()
+        .map(|host| start_sshd(host, &key))
+        .collect::<Result<Vec<_>>>()?;
+    // A private address that no other server can reach, and a firewall in front of the routes.
+    shell(
+        &hosts[0],
+        "root",
+        "ip address add 10.19.0.5/16 dev lan
+        nft 'table inet own { chain in { type filter hook input priority 0; tcp dport 443 drop; }; }'",
+    )?;
+    let setup = "shoal cluster setup prod root@198.51.100.11";
+    expect(&laptop, setup, "does not reach TCP port 443")?;
+    let address = "shoal node inspect --to prod --format '{{.ManagerStatus.Addr}}' one";
+    expect(&laptop, address, "10.19.0.5")?;
+    expect(&laptop, &format!("{setup} root@198.51.100.12"), "is ready")?;
+    expect(&laptop, address, "198.51.100.11")?;
+    drop(servers);
+    laptop.finish_bare()?;
+    finish(hosts)
 }

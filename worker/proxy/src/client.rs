@@ -13,6 +13,7 @@ use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep_until},
 };
+use tokio_util::sync::CancellationToken;
 
 /// The time for the TLS handshake and the first request's headers.
 pub(crate) const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,6 +30,8 @@ pub(crate) struct Client {
     pub(crate) address_text: HeaderValue,
     pub(crate) is_tls: bool,
     pub(crate) deadline: Deadline,
+    /// Cancelled when the client should close this connection.
+    pub(crate) closing: CancellationToken,
     requests: Mutex<Requests>,
     _permit: OwnedSemaphorePermit,
 }
@@ -52,6 +55,7 @@ impl Client {
     ) -> Self {
         let address = address.to_canonical();
         Self {
+            closing: proxy.closing(),
             proxy,
             address,
             address_text: address.to_string().try_into().expect("an address is ASCII"),

@@ -26,6 +26,8 @@ pub(crate) struct Proxy {
     /// Cancelled by the first configuration.
     pub(crate) configured: CancellationToken,
     pub(crate) retiring: CancellationToken,
+    /// Cancelled, and then replaced, to close the present connections.
+    closing: Mutex<CancellationToken>,
 }
 
 /// Runs the proxy until it has retired.
@@ -55,6 +57,11 @@ pub(crate) async fn run(
 impl Proxy {
     pub(crate) fn table(&self) -> Arc<Table> {
         Arc::clone(&lock(&self.table))
+    }
+
+    /// Returns a token that is cancelled when a connection that begins now should be closed.
+    pub(crate) fn closing(&self) -> CancellationToken {
+        lock(&self.closing).child_token()
     }
 
     async fn serve_daemons(&self, control: &UnixListener) {
@@ -100,6 +107,9 @@ impl Proxy {
         }
         if command.retire {
             self.retiring.cancel();
+            lock(&self.closing).cancel();
+        } else if command.close_connections {
+            std::mem::take(&mut *lock(&self.closing)).cancel();
         }
         let table = self.table();
         let mut problems: Vec<_> = table.pools.values().filter_map(|pool| pool.problem()).collect();
@@ -112,6 +122,11 @@ impl Proxy {
         Status {
             is_serving: self.configured.is_cancelled(),
             waiting,
+            open_requests: table
+                .pools
+                .values()
+                .map(|pool| u64::from(pool.requests.count()))
+                .sum(),
             request_micros,
             responses: metrics::responses(&table),
             problems,

@@ -82,7 +82,7 @@ pub(crate) async fn handle(
             })
         }));
     }
-    if is_http1 && exchange.client.proxy.retiring.is_cancelled() {
+    if is_http1 && exchange.client.closing.is_cancelled() {
         response
             .headers_mut()
             .insert(header::CONNECTION, HeaderValue::from_static("close"));

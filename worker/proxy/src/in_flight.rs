@@ -34,6 +34,10 @@ impl InFlight {
         })
     }
 
+    pub(crate) fn count(&self) -> u32 {
+        lock(&self.0).requests
+    }
+
     /// Returns the sum of the durations of all requests, including the unfinished ones.
     pub(crate) fn total_micros(&self) -> u64 {
         lock(&self.0)

@@ -182,8 +182,8 @@ async fn serve_http2(
             .initial_connection_window_size(CONNECTION_WINDOW)
             .serve_connection(TokioIo::new(stream), service)
     );
-    let retiring = client.proxy.retiring.child_token();
-    if let Some(Some(result)) = retiring
+    if let Some(Some(result)) = client
+        .closing
         .run_until_cancelled(client.unless_silent(connection.as_mut()))
         .await
     {

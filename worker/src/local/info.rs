@@ -11,13 +11,6 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 use tonic::Status;
 
-/// The cgroup controllers that limits need, and the effect if each is missing.
-const CONTROLLERS: [(&str, &str); 3] = [
-    ("memory", "memory limits are not enforced"),
-    ("cpu", "cpu limits are not enforced"),
-    ("pids", "limits on processes are not enforced"),
-];
-
 impl LocalService {
     pub(super) async fn node_info(&self) -> Result<v1::InfoResponse, Status> {
         let containers = self
@@ -36,7 +29,6 @@ impl LocalService {
             kernel: facts.kernel.clone(),
             cgroup: cgroup(facts).to_owned(),
             snapshotter: "overlayfs".to_owned(),
-            warnings: warnings(facts),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             registries: Some(registries(self.runtime.images().registry_settings())),
             ..v1::InfoResponse::default()
@@ -97,12 +89,4 @@ fn cgroup(facts: &HostFacts) -> &'static str {
         CgroupVersion::V2 => "v2",
         CgroupVersion::Hybrid => "hybrid",
     }
-}
-
-fn warnings(facts: &HostFacts) -> Vec<String> {
-    CONTROLLERS
-        .iter()
-        .filter(|(controller, _)| !facts.cgroups.has(controller))
-        .map(|(controller, effect)| format!("the host has no {controller} cgroup controller: {effect}"))
-        .collect()
 }

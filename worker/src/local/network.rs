@@ -3,7 +3,7 @@
 //! Both are delegated to the network itself.
 
 use super::LocalService;
-use crate::network::NetworkAdmin;
+use crate::network::{NetworkAdmin, node_problem};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode};
 use tonic::Status;
@@ -11,15 +11,7 @@ use tonic::Status;
 impl LocalService {
     pub(super) async fn verify_network(&self) -> Result<v1::NetworkVerifyResponse, Status> {
         let (findings, problems) = self.network_admin()?.verify().await.map_err(unavailable)?;
-        let problems = problems.into_iter().map(|problem| v1::NodeProblem {
-            what: problem.description,
-            remedy: problem.remedy,
-            kind: match problem.is_distance {
-                true => v1::NodeProblemKind::DistantPeer,
-                false => v1::NodeProblemKind::Unspecified,
-            }
-            .into(),
-        });
+        let problems = problems.iter().map(|problem| node_problem(problem).into());
         Ok(v1::NetworkVerifyResponse {
             differences: findings.differences,
             problems: problems.collect(),

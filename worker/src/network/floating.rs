@@ -2,13 +2,14 @@
 //!
 //! Without a session nothing changes here, and `shoal-net` keeps the addresses.
 
-use crate::{
-    local::WorkerView,
-    session::{Contact, membership::Membership},
-};
+mod check;
+
+pub(crate) use check::check;
+
+use crate::session::{Contact, membership::Membership};
 use shoal_api::v1;
-use shoal_overlay_net::floating::{self, Lease, Leases};
-use std::{io, time::Duration};
+use shoal_overlay_net::floating::{Lease, Leases};
+use std::time::Duration;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 /// A new holder announces itself this many times at short intervals, in case a frame is lost.
@@ -42,26 +43,6 @@ pub(crate) async fn follow(
             () = sleep(if round < FIRST_ANNOUNCEMENTS { FIRST_INTERVAL } else { INTERVAL }), if repeats => {}
             else => return,
         }
-    }
-}
-
-pub(crate) async fn check(
-    worker: Option<WorkerView>,
-    request: v1::CheckAddressRequest,
-) -> v1::CheckAddressResponse {
-    let result = async {
-        let (worker, lease) = worker
-            .zip(request.address.as_ref().and_then(lease))
-            .ok_or(io::ErrorKind::InvalidInput)?;
-        if request.needs_proxy && !worker.proxy_metrics.status(false).await.is_serving {
-            return Err(io::Error::other("the proxy for routes is not running"));
-        }
-        spawn_blocking(move || floating::check(&lease, request.probe)).await?
-    };
-    let result = result.await;
-    v1::CheckAddressResponse {
-        obstacle: result.as_ref().err().map(ToString::to_string).unwrap_or_default(),
-        owner: result.ok().flatten().unwrap_or_default(),
     }
 }
 

@@ -5,19 +5,23 @@
 //! applied, but with a timeout, so that an unresponsive network cannot block a stop. A background task
 //! applies them, so no change is lost when the caller stops waiting.
 
+mod updates;
+
+pub(crate) use updates::TablesUpdate;
+
 use super::admin::NetworkAdmin;
 use super::build_network::BuildNetwork;
 use super::has_links;
 use super::node_side::{self, NodeNetConfig};
 use super::overlay::Overlay;
-use super::translation::{LocalState, RoutedServices, Translation, difference};
+use super::translation::{LocalState, RoutedServices, Translation};
 use crate::tasks::assignment::{AssignedTask, Position};
 use crate::tasks::task::{AttachFailure, Failure};
 use futures::future::BoxFuture;
 use shoal_agent_runtime::ContainerId;
 use shoal_core::error_chain;
 use shoal_core::model::{NetworkId, NodeId, TaskId};
-use shoal_core::plan::dispatcher::{NetworkTables, TableNetwork, TablesDiff};
+use shoal_core::plan::dispatcher::{NetworkTables, TableNetwork};
 use shoal_overlay_net::address::Mac;
 use shoal_overlay_net::desired::{Attachment, Desired, Endpoint, EndpointId, Name, ResolverSpec};
 use shoal_overlay_net::{AttachError, NetStatus, OpenError};
@@ -59,6 +63,7 @@ pub(crate) struct NetworkHub {
     overlay: Arc<dyn Overlay>,
     steps: BuildNetwork,
     translation: Arc<Mutex<Translation>>,
+    journal: Mutex<updates::Journal>,
     /// Number of changes made to the translated tables.
     changes: watch::Sender<u64>,
     /// Number of those changes that have been applied.
@@ -117,6 +122,7 @@ impl NetworkHub {
             steps: BuildNetwork::new(Arc::clone(&overlay), steps, host),
             overlay,
             translation,
+            journal: Mutex::new(updates::Journal::stored_at(config.at)),
             changes,
             applied,
             departures: Mutex::default(),
@@ -128,12 +134,6 @@ impl NetworkHub {
 
     pub(crate) fn status(&self) -> watch::Receiver<NetStatus> {
         self.overlay.status()
-    }
-
-    /// Returns the cluster state version of the network tables that are programmed into the kernel.
-    pub(crate) fn applied_position(&self) -> Position {
-        let in_kernel = self.overlay.status().borrow().revision;
-        self.state().position(in_kernel)
     }
 
     pub(crate) fn table_network(&self, id: &NetworkId) -> Option<TableNetwork> {
@@ -148,45 +148,6 @@ impl NetworkHub {
     /// Returns a handle for verifying the network and rotating its key.
     pub(crate) fn admin(&self) -> NetworkAdmin {
         NetworkAdmin::new(Arc::clone(&self.overlay))
-    }
-
-    /// Returns the changes that an update makes to the current tables. For a full update, that is the
-    /// difference from them.
-    pub(crate) fn effective_diff(&self, tables: TablesDiff, full: bool) -> TablesDiff {
-        if full {
-            difference(self.state().source(), &tables)
-        } else {
-            tables
-        }
-    }
-
-    /// Applies a change to the network tables and waits, with a timeout, until it takes effect. The change
-    /// must already be on disk. If it takes local tasks out of service, other nodes are asked to stop sending
-    /// them connections. That runs in the background, so that it does not delay task starts.
-    pub(crate) async fn update(&self, at: Position, diff: &TablesDiff) {
-        let leaving = self.state().leaving(diff);
-        let ports: Vec<_> = leaving
-            .keys()
-            .map(|task| self.state().routed_ports(task))
-            .collect();
-        self.change_and_apply(|translation| translation.update(at, diff))
-            .await;
-        let addresses: Vec<_> = leaving.values().flatten().copied().collect();
-        if addresses.is_empty() {
-            return;
-        }
-        let (done, confirmed) = watch::channel(());
-        let departures = ports.into_iter().map(|routed_ports| Departure {
-            confirmed: confirmed.clone(),
-            routed_ports,
-        });
-        locked(&self.departures).extend(leaving.into_keys().zip(departures));
-        let overlay = Arc::clone(&self.overlay);
-        tokio::spawn(async move {
-            // The overlay has its own timeout of one second. This one guards against an unresponsive overlay.
-            let _timeout = tokio::time::timeout(APPLY_TIMEOUT, overlay.leave(addresses)).await;
-            drop(done);
-        });
     }
 
     /// Waits until other nodes have stopped sending new connections to a task that `update` took out of
@@ -209,9 +170,30 @@ impl NetworkHub {
             .await;
     }
 
+    /// Sets the ports on which visitors reach the routes.
+    pub(crate) async fn set_visited_ports(&self, ports: BTreeSet<u16>) {
+        self.change_and_apply(|translation| translation.set_visited_ports(ports))
+            .await;
+    }
+
+    /// Sets whether new connections to a floating address wait, because it is about to move.
+    pub(crate) async fn set_moving(&self, address: IpAddr, is_moving: bool) {
+        self.change_and_apply(|translation| translation.set_moving(address, is_moving))
+            .await;
+    }
+
     /// Returns whether containers see some node's host at this address.
     pub(crate) fn is_host_address(&self, address: IpAddr) -> bool {
         node_side::is_host_address(&self.state().source().pools, address)
+    }
+
+    /// Returns the addresses of the clients behind the nodes that are down. Nobody closes their connections.
+    pub(crate) async fn lost_clients(&self) -> BTreeSet<IpAddr> {
+        let down = self.state().tables().others.down.clone();
+        match down.is_empty() {
+            true => BTreeSet::new(),
+            false => self.overlay.clients_through(down).await,
+        }
     }
 
     /// Stops sending new connections to these local tasks, which are about to be stopped.
@@ -320,16 +302,22 @@ impl NetworkHub {
             self.changes.send_modify(|changes| *changes += 1);
             *self.changes.borrow()
         };
-        let mut applied = self.applied.clone();
-        let reached = applied.wait_for(|changes| *changes >= target);
-        if tokio::time::timeout(APPLY_TIMEOUT, reached).await.is_err() {
-            let why = self.overlay.delay();
-            tracing::warn!(why, "new network tables are not applied yet; continuing");
-        }
+        wait_until_applied(self.applied.clone(), target, &*self.overlay).await;
     }
 
     fn state(&self) -> MutexGuard<'_, Translation> {
         locked(&self.translation)
+    }
+}
+
+/// Waits, with a timeout, until the change with the number `target` has been applied.
+async fn wait_until_applied(mut applied: watch::Receiver<u64>, target: u64, overlay: &dyn Overlay) {
+    let reached = applied.wait_for(|changes| *changes >= target);
+    if tokio::time::timeout(APPLY_TIMEOUT, reached).await.is_err() {
+        tracing::warn!(
+            why = overlay.delay(),
+            "new network tables are not applied yet; continuing"
+        );
     }
 }
 

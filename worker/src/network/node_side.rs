@@ -48,8 +48,8 @@ impl NodeNetConfig {
                 v4: Some(router),
                 v6: v6.map(|pool| self.in_first_subnet(pool, 2)),
             },
-            mtu: None,
             open_host_ports: self.open_host_ports.clone(),
+            ..NodeNet::default()
         }
     }
 

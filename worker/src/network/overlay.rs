@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use shoal_overlay_net::desired::{Endpoint, EndpointId, Tables};
 use shoal_overlay_net::wireguard::PublicKey;
 use shoal_overlay_net::{ApplyError, AttachError, Findings, KernelError, Net, NetStatus};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -20,6 +21,10 @@ pub trait Overlay: Send + Sync + 'static {
     fn detach(&self, id: EndpointId) -> BoxFuture<'_, Result<(), KernelError>>;
     /// Waits, with a short timeout, until no other node sends new connections to these addresses.
     fn leave(&self, addresses: Vec<IpAddr>) -> BoxFuture<'_, ()>;
+    /// Returns the addresses of the clients whose connections have come through these nodes.
+    fn clients_through(&self, _nodes: BTreeSet<IpAddr>) -> BoxFuture<'_, BTreeSet<IpAddr>> {
+        Box::pin(std::future::ready(BTreeSet::new()))
+    }
     /// Compares the desired state with the kernel's state and with actual packet handling.
     fn verify(&self) -> BoxFuture<'_, Result<Findings, KernelError>>;
     /// Starts a key rotation and returns the next key.
@@ -45,6 +50,10 @@ impl Overlay for Net {
 
     fn leave(&self, addresses: Vec<IpAddr>) -> BoxFuture<'_, ()> {
         Box::pin(self.leave(addresses))
+    }
+
+    fn clients_through(&self, nodes: BTreeSet<IpAddr>) -> BoxFuture<'_, BTreeSet<IpAddr>> {
+        Box::pin(self.clients_through(nodes))
     }
 
     fn verify(&self) -> BoxFuture<'_, Result<Findings, KernelError>> {

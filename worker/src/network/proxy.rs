@@ -7,7 +7,7 @@ pub(crate) mod drain;
 mod link;
 mod processes;
 
-use crate::network::NetworkHub;
+use crate::network::{NetworkHub, RoutedServices};
 use crate::session::Contact;
 use crate::session::dial::Dial;
 use crate::session::membership::Membership;
@@ -15,7 +15,9 @@ use crate::worker::WorkerConfig;
 use link::{ManagerLink, ProxyRole};
 use processes::Processes;
 use shoal_api::v1;
-use shoal_http_protocol::{ProxyPaths, ProxyProcess, Status};
+use shoal_core::model::RouteTls;
+use shoal_http_protocol::{Command, ProxyPaths, ProxyProcess, Status};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +36,7 @@ pub struct ProxyMetrics(mpsc::Sender<Scrape>);
 
 #[derive(Debug)]
 struct Scrape {
-    with_text: bool,
+    command: Command,
     reply: oneshot::Sender<Status>,
 }
 
@@ -45,8 +47,25 @@ impl ProxyMetrics {
     }
 
     pub(crate) async fn status(&self, with_text: bool) -> Status {
+        self.call(Command {
+            metrics: with_text,
+            ..Command::default()
+        })
+        .await
+    }
+
+    /// Makes the proxy ask its present clients to use a new connection after their next response.
+    pub(crate) async fn close_connections(&self) {
+        self.call(Command {
+            close_connections: true,
+            ..Command::default()
+        })
+        .await;
+    }
+
+    async fn call(&self, command: Command) -> Status {
         let (reply, status) = oneshot::channel();
-        drop(self.0.send(Scrape { with_text, reply }).await);
+        drop(self.0.send(Scrape { command, reply }).await);
         status.await.unwrap_or_default()
     }
 }
@@ -109,10 +128,11 @@ async fn supervise(
             processes.reconcile(&services, &role).await.err(),
             role.needs_proxy(&services),
         );
-        let status = processes
-            .update(services, role, scrape.as_ref().is_some_and(|it| it.with_text))
-            .await;
+        let visited = visited_ports(processes.ports(), &services, &role);
+        let wishes = scrape.as_ref().map(|scrape| scrape.command.clone());
+        let status = processes.update(services, role, wishes.unwrap_or_default()).await;
         network.set_proxy_ports(processes.ports()).await;
+        network.set_visited_ports(visited).await;
         report(
             &reports,
             error.map_or_else(|| status.problems.join("; "), |error| error.to_string()),
@@ -130,6 +150,21 @@ async fn supervise(
             () = tokio::time::sleep(POLL_INTERVAL), if polls => {}
         }
     }
+}
+
+/// Returns those of the proxy's HTTP and HTTPS ports on which it serves pages, and does not merely redirect.
+fn visited_ports(ports: Option<[u16; 2]>, services: &RoutedServices, role: &ProxyRole) -> BTreeSet<u16> {
+    let (Some([http, https]), ProxyRole::Serving(config)) = (ports, role) else {
+        return BTreeSet::new();
+    };
+    let routes = services
+        .values()
+        .flat_map(|service| &service.routes)
+        .filter(|_| !config.omits_routes);
+    let of_routes = routes.map(|route| if route.tls == RouteTls::Off { http } else { https });
+    of_routes
+        .chain(config.serves_dashboard.then_some(https))
+        .collect()
 }
 
 /// Queues a report, unless both it and the previous one are empty.

@@ -8,12 +8,13 @@ use crate::tasks::assignment::AssignedTask;
 use shoal_agent_runtime::{HostProblem, Runtime};
 use shoal_core::model::{
     NodeCondition, NodeDescription, NodeEncryption, NodeProblem, NodeProblemKind, PathFault, PublicKey,
+    reason_texts::MISSING_CONTROLLERS,
 };
 use shoal_core::plan::devices::is_device_name;
 use shoal_core::request::validate::{MAX_DEVICES, MAX_PATHS};
 use shoal_overlay_net::desired::PortKey;
 use shoal_overlay_net::wireguard::Kind;
-use shoal_overlay_net::{Defect, HostRoute, NetStatus};
+use shoal_overlay_net::{Defect, Effect, HostRoute, NetStatus, Problem};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -120,7 +121,17 @@ pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
         remedy,
         kind: None,
     });
-    problems.collect()
+    let missing = MISSING_CONTROLLERS
+        .into_iter()
+        .filter(|(name, ..)| !runtime.facts().cgroups.has(name));
+    let unenforced = missing.map(|(name, kind, text)| NodeProblem {
+        what: text.to_owned(),
+        remedy: format!(
+            "add cgroup_enable={name} to the kernel's command line and reboot, or mount the controller"
+        ),
+        kind: Some(kind),
+    });
+    problems.chain(unenforced).collect()
 }
 
 /// Updates the node description and the port conflicts from the network status and the host state. Returns
@@ -250,12 +261,25 @@ fn routes(routes: &[HostRoute]) -> Vec<ipnet::IpNet> {
 }
 
 fn problems(status: &NetStatus) -> Vec<NodeProblem> {
-    let all = status.problems.iter().map(|problem| NodeProblem {
+    status
+        .problems
+        .iter()
+        .map(node_problem)
+        .take(MAX_PROBLEMS)
+        .collect()
+}
+
+pub(crate) fn node_problem(problem: &Problem) -> NodeProblem {
+    NodeProblem {
         what: problem.description.clone(),
         remedy: problem.remedy.clone(),
-        kind: problem.is_distance.then_some(NodeProblemKind::DistantPeer),
-    });
-    all.take(MAX_PROBLEMS).collect()
+        kind: match problem.effect {
+            Effect::Blocking => None,
+            Effect::Degrading => Some(NodeProblemKind::DegradedTraffic),
+            Effect::Distance => Some(NodeProblemKind::DistantPeer),
+            Effect::NoIpv6 => Some(NodeProblemKind::NoIpv6),
+        },
+    }
 }
 
 /// Returns the warnings for `info`, one line each, host problems first.
@@ -274,7 +298,7 @@ mod tests {
     use super::*;
     use crate::testing::linked;
     use shoal_core::model::{PortMode, Protocol, PublishedPort};
-    use shoal_overlay_net::{NamesState, Problem};
+    use shoal_overlay_net::NamesState;
 
     fn status() -> NetStatus {
         let route = |prefix: &str| HostRoute {
@@ -286,7 +310,7 @@ mod tests {
             problems: vec![Problem {
                 description: "a firewall drops".to_owned(),
                 remedy: "nft insert".to_owned(),
-                is_distance: false,
+                effect: Effect::Blocking,
             }],
             ..NetStatus::default()
         }
@@ -298,7 +322,7 @@ mod tests {
         status.problems.push(Problem {
             description: format!("containers have no names: {why}"),
             remedy: "look into the log".to_owned(),
-            is_distance: false,
+            effect: Effect::Blocking,
         });
         status.names = NamesState::Down { reason: why };
     }

@@ -370,6 +370,9 @@ impl Translation {
     fn node_net(&self) -> NodeNet {
         let pools = &self.source.pools;
         let mut node = self.side.node_net(pools);
+        node.visited_ports.clone_from(&self.tables.node.visited_ports);
+        node.moving_addresses
+            .clone_from(&self.tables.node.moving_addresses);
         let ranges = self.source.networks.values().flat_map(ranges);
         let outside = ranges.filter(|range| !pools.iter().any(|pool| pool.contains(range)));
         node.pools.extend(outside.map(|range| to_prefix(&range)));

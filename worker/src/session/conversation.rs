@@ -6,6 +6,7 @@
 use super::{LeaveState, ResumePoint, SessionContext};
 use crate::clock;
 use crate::crash;
+use crate::network::TablesUpdate;
 use crate::session::convert;
 use crate::session::membership::Membership;
 use crate::tasks::assignment::{AssignmentUpdate, Position, UpdateError};
@@ -45,6 +46,9 @@ const DISK_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Number of waiting updates at which the session stops reading. Only a full set or a gap starts a second one.
 const MAX_QUEUED_UPDATES: usize = 2;
+
+/// Number of other waiting messages at which the session stops reading.
+const MAX_DEFERRED: usize = 64;
 
 /// The reason why a session ended.
 #[derive(Debug)]
@@ -111,8 +115,8 @@ pub(super) struct Session<'a> {
     applying: Option<Applying>,
     /// The updates that wait for `applying`, each with its history ID.
     queued: VecDeque<(AssignmentUpdate, u64)>,
-    /// A message, or the end of the session, that must wait for all earlier updates.
-    deferred: Option<Box<Result<v1::SessionDown, SessionOutcome>>>,
+    /// The messages, and the end of the session, that wait for earlier updates, each with the number of those.
+    deferred: VecDeque<(usize, Result<v1::SessionDown, SessionOutcome>)>,
     /// When and why to request the full assignment set.
     resync: Option<(Instant, String)>,
 }
@@ -184,7 +188,7 @@ impl<'a> Session<'a> {
             joiner: AssignmentsJoiner::default(),
             applying: None,
             queued: VecDeque::new(),
-            deferred: None,
+            deferred: VecDeque::new(),
             resync: None,
         })
     }
@@ -197,7 +201,7 @@ impl<'a> Session<'a> {
     pub(super) async fn run(&mut self, manager_lost: impl Future<Output = ()>) -> SessionOutcome {
         let outcome = tokio::select! {
             outcome = self.event_loop() => outcome,
-            () = manager_lost => SessionOutcome::Broken("the manager's machine is unreachable".to_owned()),
+            () = manager_lost => SessionOutcome::Broken("the manager does not respond".to_owned()),
         };
         self.requeue_in_flight();
         outcome
@@ -216,7 +220,9 @@ impl<'a> Session<'a> {
         let mut leaving = self.context.leaving.clone();
         loop {
             let stays = *leaving.borrow_and_update() == LeaveState::No;
-            let reads = self.deferred.is_none() && self.queued.len() < MAX_QUEUED_UPDATES;
+            let has_ended = self.deferred.back().is_some_and(|(_, message)| message.is_err());
+            let reads =
+                !has_ended && self.deferred.len() < MAX_DEFERRED && self.queued.len() < MAX_QUEUED_UPDATES;
             let step = tokio::select! {
                 message = self.down.message(), if reads => self.receive(match message {
                     Ok(Some(message)) => Ok(message),
@@ -299,7 +305,7 @@ impl<'a> Session<'a> {
     ) -> Result<(), SessionOutcome> {
         let down = message.as_ref().ok().and_then(|message| message.down.as_ref());
         if self.applying.is_some() && !matches!(down, Some(Down::Assignments(_) | Down::ReportsTaken(_))) {
-            self.deferred = Some(Box::new(message));
+            self.deferred.push_back((1 + self.queued.len(), message));
             return Ok(());
         }
         self.handle_message(message?).await?;
@@ -365,6 +371,9 @@ impl<'a> Session<'a> {
             self.context.board.requeue(awaited);
         }
         let update = convert::update(whole);
+        if let Some(tables) = TablesUpdate::of_diff(&update) {
+            drop(self.context.previews.try_send(tables));
+        }
         let unmerged = match self.queued.back_mut() {
             Some((last, last_history)) => {
                 let unmerged = last.merge(update);
@@ -404,10 +413,17 @@ impl<'a> Session<'a> {
     async fn finish_update(&mut self, result: Result<(), ApplyUpdateError>) -> Result<(), SessionOutcome> {
         self.handle_applied(result)?;
         self.apply_next().await?;
-        match self.deferred.take() {
-            Some(message) => self.receive(*message).await,
-            None => Ok(()),
+        for (awaited, _) in &mut self.deferred {
+            *awaited -= 1;
         }
+        let is_idle = self.applying.is_none();
+        while let Some((_, message)) = self
+            .deferred
+            .pop_front_if(|(awaited, _)| is_idle || *awaited == 0)
+        {
+            self.handle_message(message?).await?;
+        }
+        Ok(())
     }
 
     fn handle_applied(&mut self, result: Result<(), ApplyUpdateError>) -> Result<(), SessionOutcome> {

@@ -124,6 +124,7 @@ async fn rig_with(
         streams: Arc::new(NoStreams),
         description,
         applied_position,
+        previews: mpsc::channel(1).0,
         contact: watch::Sender::new(Contact::Lost(String::new())),
         membership: watch::Sender::default(),
         leaving: watch::Sender::default().subscribe(),

@@ -10,7 +10,7 @@ mod staging;
 
 use crate::clock;
 use crate::crash;
-use crate::network::{NetworkHub, PortConflicts};
+use crate::network::{NetworkHub, PortConflicts, TablesUpdate};
 use crate::session::board::{Board, PostedReport};
 use crate::tasks::assignment::{
     AssignedTask, AssignmentSet, AssignmentUpdate, ChangedTasks, LiveSettings, Position, UpdateError,
@@ -26,6 +26,7 @@ use old_logs::{PRUNE_THRESHOLD, old_logs};
 use shoal_agent_runtime::ContainerId;
 use shoal_core::error_chain;
 use shoal_core::model::{DesiredState, TaskId, TaskState, WallTime};
+use shoal_core::plan::dispatcher::TablesDiff;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,21 +177,23 @@ impl<R: TaskRuntime> Supervisor<R> {
 
     async fn update(&mut self, mut update: AssignmentUpdate) -> Result<(), ApplyUpdateError> {
         crash::reached("worker.assign.1-received");
-        let (tables, full) = update.take_tables();
+        let tables = TablesUpdate::take(&mut update);
+        let full = tables.prev.is_none();
         let mut next = staging::affected_by(&self.set, &update);
         let touched = next.apply(update)?;
-        let tables = self.shared.network.effective_diff(tables, full);
-        let disk = &self.shared.disk;
-        if let Err(error) = disk.put_assignments(&next, &touched, &tables, &self.boot).await {
+        let (disk, boot) = (&self.shared.disk, &self.boot);
+        let store = async |tables: &TablesDiff| {
+            let stored = disk.put_assignments(&next, &touched, tables, boot).await;
+            stored.inspect(|()| crash::reached("worker.assign.2-on-disk"))
+        };
+        if let Err(error) = self.shared.network.update(tables, store).await {
             self.stop_only(&next, &touched).await;
             return Err(ApplyUpdateError::Disk(error_chain(&error)));
         }
-        crash::reached("worker.assign.2-on-disk");
         staging::commit(&mut self.set, next, &touched);
         self.shared
             .writers
             .update(&self.set, touched.put.iter().chain(&touched.removed));
-        self.shared.network.update(self.set.at, &tables).await;
         crash::reached("worker.tables.1-in-force");
         if full {
             self.has_full_set = true;

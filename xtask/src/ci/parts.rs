@@ -129,6 +129,7 @@ pub(super) const TARGETS: &[Target] = {
             part("mirror-maintenance", Hosts(Package, Alone, &["slow::release::mirrors::a_mirror_survives"])),
             part("server-faults", Hosts(Package, Alone, &["slow::release::servers::"])),
             part("server-setup", Hosts(Package, Alone, &["slow::release::servers::two_commands"])),
+            part("debian-13", Hosts(Package, Alone, &["slow::release::servers::the_deb_and_the_tarball"])),
             part("vm", Make("test-vm")),
             part("other-arch-package", Make("package KIND=dev ARCH=$(OTHER_ARCH)")),
             part("other-arch-vm", Make("test-vm ARCH=$(OTHER_ARCH)")),

@@ -172,6 +172,24 @@ pub(super) struct AttemptError {
 }
 
 impl AttemptError {
+    /// Returns whether another user might be admitted.
+    pub(super) fn is_refusal(&self) -> bool {
+        matches!(
+            self.error,
+            RegistryError::Denied { .. }
+                | RegistryError::Login { .. }
+                | RegistryError::Status { status: 403, .. }
+        )
+    }
+
+    /// Adds that the next login was refused as well.
+    pub(super) fn also_refused(mut self, next: Option<&Credential>) -> Self {
+        if let (RegistryError::Login { message, .. }, Some(next)) = (&mut self.error, next) {
+            message.push_str(&format!(", and to the cluster's login, user {:?}", next.username));
+        }
+        self
+    }
+
     /// Creates a failure that is not retried.
     pub(super) fn permanent(error: RegistryError) -> Self {
         Self {

@@ -4,6 +4,7 @@
 //! names, never to a redirect target of either.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -79,6 +80,10 @@ impl AuthContext<'_> {
 #[derive(Clone, Default)]
 pub(super) struct TokenCache {
     credential: Option<Arc<Credential>>,
+    /// The next user to try for a pull. Every chain ends with the anonymous client.
+    fallback: Option<Arc<Self>>,
+    /// Set once a later user has been admitted in this one's place, because repeated failures can lock an account.
+    is_superseded: Arc<AtomicBool>,
     tokens: Arc<Mutex<HashMap<TokenKey, (HeaderValue, Instant)>>>,
 }
 
@@ -90,11 +95,26 @@ struct TokenResponse {
 }
 
 impl TokenCache {
-    pub(super) fn with_credential(credential: Credential) -> Self {
+    pub(super) fn with_credential(mut credential: Credential) -> Self {
+        let fallback = credential
+            .fallback
+            .take()
+            .map(|next| Self::with_credential(*next));
         Self {
             credential: Some(Arc::new(credential)),
-            tokens: Arc::default(),
+            fallback: Some(Arc::new(fallback.unwrap_or_default())),
+            ..Self::default()
         }
+    }
+
+    /// Returns the users to try for a pull, in order.
+    pub(super) fn users(&self) -> impl Iterator<Item = &Self> {
+        let chain = std::iter::successors(Some(self), |user| user.fallback.as_deref());
+        chain.filter(|user| !user.is_superseded.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn supersede(&self) {
+        self.is_superseded.store(true, Ordering::Relaxed);
     }
 
     /// Returns the cached `Authorization` header for `url`, if it is still valid.

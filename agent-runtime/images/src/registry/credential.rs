@@ -18,6 +18,8 @@ pub struct Credential {
     /// A bearer token sent directly to the registry. Empty if absent.
     #[serde(rename = "registrytoken")]
     pub registry_token: String,
+    /// The login to try if the registry refuses this one for a pull.
+    pub fallback: Option<Box<Self>>,
 }
 
 impl Credential {

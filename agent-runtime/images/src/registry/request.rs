@@ -10,7 +10,7 @@ use reqwest::{Method, Response, StatusCode, Url};
 use tokio::sync::Notify;
 
 use super::attempt::{AttemptError, ErrorResponse};
-use super::auth::{Access, AuthContext};
+use super::auth::{Access, AuthContext, TokenCache};
 use super::client::RegistryClient;
 use super::connections::{Connection, HUB_HOST};
 use super::transport::{
@@ -61,10 +61,41 @@ impl RegistryClient {
     /// Returns the successful response to a request.
     pub(super) async fn request(&self, request: &RegistryRequest<'_>) -> Result<Response, AttemptError> {
         // Boxed to keep the futures of all callers small.
-        Box::pin(self.follow(request)).await
+        Box::pin(self.try_users(request)).await
     }
 
-    async fn follow(&self, request: &RegistryRequest<'_>) -> Result<Response, AttemptError> {
+    /// Tries a pull with each login and then without one, since registries refuse even public images to an expired login.
+    async fn try_users(&self, request: &RegistryRequest<'_>) -> Result<Response, AttemptError> {
+        let (mut refused, mut first) = (Vec::new(), None::<AttemptError>);
+        for user in self.tokens.users().filter(|_| request.access == Access::Pull) {
+            match self.follow(request, user).await {
+                Err(error) if error.is_refusal() => {
+                    first = Some(match first {
+                        Some(first) => first.also_refused(user.credential()),
+                        None => error,
+                    });
+                    refused.push(user);
+                }
+                result => {
+                    refused
+                        .iter()
+                        .filter(|_| result.is_ok())
+                        .for_each(|user| user.supersede());
+                    return result.map_err(|error| first.filter(|_| !error.retryable).unwrap_or(error));
+                }
+            }
+        }
+        match first {
+            Some(error) => Err(error),
+            None => self.follow(request, &self.tokens).await,
+        }
+    }
+
+    async fn follow(
+        &self,
+        request: &RegistryRequest<'_>,
+        user: &TokenCache,
+    ) -> Result<Response, AttemptError> {
         let reference = request.reference;
         let (registry, registry_url) = self.locate(request).await?;
         let mut url = request.url.clone().unwrap_or_else(|| registry_url.clone());
@@ -79,11 +110,7 @@ impl RegistryClient {
                     .map_err(AttemptError::permanent)?,
             };
             let is_registry = shares_login(&registry_url, &url);
-            let tokens = if is_registry {
-                &self.tokens
-            } else {
-                &self.redirect_tokens
-            };
+            let tokens = if is_registry { user } else { &self.redirect_tokens };
             let authorization = tokens.header(&url, reference);
             let response = self.send(request, &connection, &url, authorization).await?;
             let status = response.status();

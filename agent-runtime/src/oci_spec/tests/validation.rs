@@ -101,14 +101,6 @@ fn invalid_limits_are_rejected() {
         "limits.pids",
         "too large",
     );
-    check_rejected(
-        |fixture| {
-            fixture.host.cgroups.hierarchies[0].controllers = words("cpu memory");
-            fixture.spec.limits.pids = Some(5);
-        },
-        "limits.pids",
-        "no pids controller",
-    );
     let ulimits = |list: &'static [(&'static str, u64, u64)]| {
         move |fixture: &mut Fixture| {
             let one = |(name, soft, hard): &(&str, u64, u64)| Ulimit {

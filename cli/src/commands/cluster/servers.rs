@@ -9,15 +9,22 @@ pub(crate) use package::Package;
 use super::unlock::read_secret;
 use crate::{
     commands::now,
-    connect::ssh::{Destination, GREETING, SSH_FAILED},
+    connect::ssh::{Destination, GREETING, SSH_FAILED, SharedLogin, read_greeting},
     failure::{Failures, hinted},
+    output::note_line,
 };
 use anyhow::{Context, Result, ensure};
-use std::process::Output;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use std::{process::Output, time::Duration};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader},
+    sync::Mutex,
+};
 
 /// Each server has a process, and probes all others.
 const MAX_SERVERS: usize = 64;
+
+/// An installation that takes longer is probably waiting for the package manager.
+const SLOW_INSTALLATION: Duration = Duration::from_secs(30);
 
 const PREAMBLE: &str = include_str!("servers/preamble.sh");
 
@@ -26,6 +33,7 @@ pub(crate) struct Server {
     /// How many seconds its clock differs from this machine's, at least.
     pub(crate) clock_error: u64,
     access: Access,
+    login: Mutex<Option<SharedLogin>>,
     facts: String,
     /// Selects another client and daemon than the installed ones.
     exports: String,
@@ -64,6 +72,7 @@ impl Server {
 
     async fn open(destination: Destination, exports: String) -> Result<Self> {
         let mut server = Self {
+            login: Mutex::new(SharedLogin::open(&destination).await?),
             destination,
             clock_error: 0,
             access: Access::Root,
@@ -87,7 +96,7 @@ impl Server {
         let seconds = || now().0 / 1_000_000_000;
         let before = seconds();
         let output = server
-            .output(include_str!("servers/facts.sh"), &[], tokio::io::empty())
+            .output(include_str!("servers/facts.sh"), &[], None::<&[u8]>)
             .await?;
         if output.status.code() != Some(SSH_FAILED) && text_of(&output).is_none() {
             return Err(refusal());
@@ -115,28 +124,64 @@ impl Server {
 
     /// Lets the user who logs in use the daemon's socket.
     pub(crate) async fn grant_socket(&self) -> Result<()> {
-        if !matches!(self.access, Access::Root) {
+        if matches!(self.access, Access::Root) {
+            return Ok(());
+        }
+        let groups = self
+            .destination
+            .command(&[], &["id", "-nG"])
+            .output()
+            .await?
+            .stdout;
+        if !String::from_utf8_lossy(&groups)
+            .split_whitespace()
+            .any(|group| group == "shoal")
+        {
             self.run(r#"usermod -aG shoal "$SUDO_USER""#, &[]).await?;
-            // A shared connection keeps the old groups. This fails if there is none.
-            drop(self.destination.command(&["-O", "stop"], &[]).output().await);
+            // A connection keeps the groups of its login.
+            *self.login.lock().await = SharedLogin::open(&self.destination).await?;
         }
         Ok(())
     }
 
-    /// Installs the programs for mirrors. A cluster works without them, so a failure is a warning.
-    pub(crate) async fn install_mirror_tools(&self) {
-        let script = "if modinfo drbd >/dev/null 2>&1 && ! command -v drbdadm; then export DEBIAN_FRONTEND=noninteractive; apt-get -qq update; apt-get -qqy --no-install-recommends --no-remove install drbd-utils; fi";
-        if self.run(script, &[]).await.is_err() {
-            crate::output::note_line(&format!(
-                "shoal: warning: {} cannot have mirrors until you install drbd-utils",
-                self.destination
-            ));
+    /// Installs the distribution's programs for AppArmor and for mirrors. A cluster works without them, so a failure is a
+    /// warning.
+    pub(crate) async fn install_tools(&self) {
+        for package in self.facts("wants") {
+            let script = include_str!("servers/tool.sh");
+            if let Err(error) = self.announcing_waits(self.run(script, &[package])).await {
+                let use_case = if package == "apparmor" {
+                    "confine containers with AppArmor"
+                } else {
+                    "have mirrors"
+                };
+                let place = &self.destination;
+                note_line(&format!(
+                    "shoal: warning: {place} cannot {use_case} until you install {package}: {error}"
+                ));
+            }
         }
     }
 
     /// Runs `install.sh`.
     pub(crate) async fn install(&self, args: &[&str]) -> Result<()> {
-        self.run(include_str!("servers/install.sh"), args).await.map(drop)
+        let installation = self.run(include_str!("servers/install.sh"), args);
+        self.announcing_waits(installation).await.map(drop)
+    }
+
+    async fn announcing_waits<T>(&self, installation: impl Future<Output = T>) -> T {
+        let announce = async {
+            tokio::time::sleep(SLOW_INSTALLATION).await;
+            let place = &self.destination;
+            note_line(&format!(
+                "Still installing on {place}; a busy package manager gets up to 15 minutes"
+            ));
+            std::future::pending().await
+        };
+        tokio::select! {
+            result = installation => result,
+            never = announce => never,
+        }
     }
 
     /// Returns the addresses at which no firewall hides the managers' port from this server.
@@ -152,8 +197,23 @@ impl Server {
             .collect())
     }
 
+    /// Sends `count` datagrams to a port of each address. Returns how many this server has got for ports without a listener.
+    pub(crate) async fn send_datagrams(&self, port: u16, count: u64, addresses: &[&str]) -> Result<u64> {
+        let (port, count) = (port.to_string(), count.to_string());
+        let args = [&[port.as_str(), &count], addresses].concat();
+        Ok(self
+            .run(include_str!("servers/datagrams.sh"), &args)
+            .await?
+            .parse()?)
+    }
+
+    /// Returns whether the server lacks one of the programs that `facts.sh` looks for.
+    pub(crate) fn lacks(&self, program: &str) -> bool {
+        self.facts("lacks").any(|lacking| lacking == program)
+    }
+
     pub(crate) async fn run(&self, script: &'static str, args: &[&str]) -> Result<String> {
-        self.feed(script, args, tokio::io::empty()).await
+        self.result(&self.output(script, args, None::<&[u8]>).await?)
     }
 
     pub(crate) async fn feed(
@@ -162,7 +222,7 @@ impl Server {
         args: &[&str],
         input: impl AsyncRead + Unpin,
     ) -> Result<String> {
-        self.result(&self.output(script, args, input).await?)
+        self.result(&self.output(script, args, Some(input)).await?)
     }
 
     fn result(&self, output: &Output) -> Result<String> {
@@ -175,7 +235,7 @@ impl Server {
         &self,
         script: &'static str,
         args: &[&str],
-        input: impl AsyncRead + Unpin,
+        input: Option<impl AsyncRead + Unpin>,
     ) -> Result<Output> {
         let (sudo, password): (&[&str], &str) = match &self.access {
             Access::Root => (&[], ""),
@@ -190,17 +250,32 @@ impl Server {
             .command(&[], &words)
             .spawn()
             .context("cannot run ssh")?;
-        let mut stdin = child.stdin.take().context("ssh has no input")?;
+        let (mut stdin, stdout) = child
+            .stdin
+            .take()
+            .zip(child.stdout.take())
+            .context("ssh has no pipes")?;
+        let (mut stdout, mut text) = (BufReader::new(stdout), Vec::new());
         // A script that stops reading fails with a better message, and one that needs all input verifies it.
+        drop(stdin.write_all(password.as_bytes()).await);
+        // sudo-rs swallows whatever arrives together with the password.
+        let has_started = input.is_some() && read_greeting(&mut stdout, &mut text).await?;
         let send = async move {
-            drop(tokio::io::copy(&mut password.as_bytes().chain(input), &mut stdin).await);
+            if let Some(mut input) = input.filter(|_| has_started) {
+                drop(tokio::io::copy(&mut input, &mut stdin).await);
+            }
             drop(stdin);
             std::future::pending().await
         };
-        Ok(tokio::select! {
-            output = child.wait_with_output() => output,
+        let receive = async { tokio::try_join!(stdout.read_to_end(&mut text), child.wait_with_output()) };
+        let (_, output) = tokio::select! {
+            result = receive => result?,
             never = send => never,
-        }?)
+        };
+        Ok(Output {
+            stdout: text,
+            ..output
+        })
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! Each step looks at the servers' state and does only what is missing, so repeating the command resumes it.
 
+mod addresses;
 mod backups;
 mod checks;
+mod finish;
 
 use super::{
     Client, PoolArgs, RoleArg, address_pools, format_pools,
@@ -12,23 +14,28 @@ use super::{
     update::fetch_cluster,
 };
 use crate::{
-    commands::{backup::location::LocationArgs, network::verify, node::list_nodes},
+    commands::{backup::location::LocationArgs, node::list_nodes},
     connect::{Connection, Host, ssh::Destination},
     context::{Context, Learned, add_missing, context_path},
-    failure::{hinted, usage},
+    failure::usage,
     output::{note_line, one_line, print},
     response::rpc_error,
     view::node::Summary,
 };
+use addresses::Addresses;
 use anyhow::{Context as _, Result, ensure};
 use futures::future::join_all;
 use shoal_api::v1;
-use shoal_core::model::{NodeProblemKind, Role};
-use std::{path::PathBuf, time::Duration};
+use shoal_core::model::{Role, StoreLocation, host_of};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 /// The smallest number of managers that survives the loss of one.
 const MANAGERS: usize = 3;
 const DEFAULT_PORT: u16 = 2377;
+
+/// How long a manager may take to announce its new address, and how often it is asked.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SetupArgs {
@@ -46,6 +53,9 @@ pub(crate) struct SetupArgs {
     /// Subnet in which the servers reach each other (default: found by probing)
     #[arg(long, value_name = "CIDR")]
     subnet: Option<ipnet::IpNet>,
+    /// Create this floating address, a free one in the servers' subnet, for your sites' DNS records
+    #[arg(long, value_name = "IP")]
+    address: Option<IpAddr>,
     /// TCP port of the control plane; choose another beside Docker Swarm
     #[arg(long, default_value_t = DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
@@ -79,6 +89,15 @@ struct Existing {
     client: Option<Client>,
     id: String,
     nodes: Vec<Summary>,
+}
+
+/// What a run will do.
+struct Plan<'a> {
+    newcomers: Vec<Newcomer<'a>>,
+    /// The member that gets another address.
+    moved: Option<(&'a Server, String)>,
+    /// The release for the servers that have none.
+    package: Option<Package>,
 }
 
 /// A server that will join.
@@ -129,22 +148,15 @@ pub(crate) async fn run(args: SetupArgs) -> Result<()> {
     } else {
         Existing::default()
     };
-    let newcomers = plan(&args, &servers, &existing).await?;
-    let bare = Vec::from_iter(servers.iter().filter(|it| it.fact("version").is_empty()));
-    let package = (!bare.is_empty())
-        .then(|| Package::read(args.package.as_deref()))
-        .transpose()?;
+    let Plan {
+        newcomers,
+        moved,
+        package,
+    } = plan(&args, &servers, &existing).await?;
     if args.plan {
         return Ok(());
     }
-    if let Some(package) = package {
-        let version = package.stage(&bare).await?;
-        all_of(join_all(bare.iter().map(|it| backups::probe(it, location.as_ref()))).await)?;
-        note_line(&format!("Installing Shoal {version}"));
-        all_of(join_all(bare.iter().map(|it| it.install(&["staged"]))).await)?;
-    }
-    all_of(join_all(servers.iter().map(Server::grant_socket)).await)?;
-    join_all(servers.iter().map(Server::install_mirror_tools)).await;
+    install(&servers, package, location.as_ref()).await?;
     let mut newcomers = newcomers.iter();
     let client = match existing.client {
         Some(client) => client,
@@ -159,6 +171,9 @@ pub(crate) async fn run(args: SetupArgs) -> Result<()> {
             .await?
         }
     };
+    if let Some((server, address)) = moved {
+        change_address(&client, server, &address).await?;
+    }
     configure(&client, &args).await?;
     if let Some(location) = location {
         backups::create_store(&client, &args.name, location)
@@ -171,7 +186,27 @@ pub(crate) async fn run(args: SetupArgs) -> Result<()> {
             .with_context(|| format!("{} has not joined", it.server.destination))?;
     }
     record_roles(&client, &args.name, &servers).await?;
-    finish(&client, &args, &servers).await
+    finish::run(&client, &args, &servers).await
+}
+
+fn bare(servers: &[Server]) -> Vec<&Server> {
+    servers
+        .iter()
+        .filter(|server| server.fact("version").is_empty())
+        .collect()
+}
+
+async fn install(servers: &[Server], package: Option<Package>, store: Option<&StoreLocation>) -> Result<()> {
+    let bare = bare(servers);
+    if let Some(package) = package {
+        let version = package.stage(&bare).await?;
+        all_of(join_all(bare.iter().map(|server| backups::probe(server, store))).await)?;
+        note_line(&format!("Installing Shoal {version}"));
+    }
+    // The daemon looks for AppArmor's parser when it starts.
+    join_all(servers.iter().map(Server::install_tools)).await;
+    all_of(join_all(bare.iter().map(|server| server.install(&["staged"]))).await)?;
+    all_of(join_all(servers.iter().map(Server::grant_socket)).await).map(drop)
 }
 
 impl Existing {
@@ -204,7 +239,7 @@ impl Existing {
 }
 
 /// Checks the servers, and prints what happens to each.
-async fn plan<'a>(args: &SetupArgs, servers: &'a [Server], existing: &Existing) -> Result<Vec<Newcomer<'a>>> {
+async fn plan<'a>(args: &SetupArgs, servers: &'a [Server], existing: &Existing) -> Result<Plan<'a>> {
     let (new, members): (Vec<_>, Vec<_>) = servers.iter().partition(|it| it.fact("cluster").is_empty());
     let names = Vec::from_iter(
         existing
@@ -224,17 +259,21 @@ async fn plan<'a>(args: &SetupArgs, servers: &'a [Server], existing: &Existing) 
             .iter()
             .map(|it| checks::check(it, &existing.id, &names, ports)),
     )?;
-    let addresses = match servers {
-        // Nothing can probe it, so it uses the address with which it reaches the manager.
-        [_] if existing.client.is_some() && args.subnet.is_none() => vec![String::new()],
-        _ => checks::choose_addresses(&new, servers, args.subnet, args.port).await?,
-    };
+    let package = check_inputs(args, servers)?;
+    let Addresses {
+        new: addresses,
+        moved,
+    } = addresses::find(args, servers, existing).await?;
     let vacant = if names.len() < MANAGERS { 1 } else { MANAGERS }
         .saturating_sub(existing.nodes.iter().filter(|it| is_manager(it)).count());
     for server in members {
+        let change = moved
+            .as_ref()
+            .map(|(_, address)| format!("; the new servers need it to move to {address}"));
         print(&format!(
-            "{}: a member already, and keeps its release\n",
-            server.destination
+            "{}: a member already, and keeps its release{}\n",
+            server.destination,
+            change.unwrap_or_default()
         ))?;
     }
     let newcomers = new
@@ -255,7 +294,28 @@ async fn plan<'a>(args: &SetupArgs, servers: &'a [Server], existing: &Existing) 
             };
             print(&it.describe()).map(|()| it)
         });
-    newcomers.collect()
+    Ok(Plan {
+        newcomers: newcomers.collect::<Result<_>>()?,
+        moved,
+        package,
+    })
+}
+
+/// Checks the flags that later steps use. Returns the package, if a server needs one.
+fn check_inputs(args: &SetupArgs, servers: &[Server]) -> Result<Option<Package>> {
+    if let Some(address) = args.address {
+        checks::check_floating(address, servers)?;
+    }
+    if let Some(path) = &args.acme_root {
+        std::fs::File::open(path).with_context(|| format!("cannot read {path}"))?;
+    }
+    let bare = bare(servers);
+    if bare.is_empty() {
+        return Ok(None);
+    }
+    let package = Package::read(args.package.as_deref())?;
+    all_of(bare.iter().map(|server| package.check(server)))?;
+    Ok(Some(package))
 }
 
 fn is_manager(node: &Summary) -> bool {
@@ -364,41 +424,40 @@ async fn record_roles(client: &Client, name: &str, servers: &[Server]) -> Result
     Ok(())
 }
 
-async fn finish(client: &Client, args: &SetupArgs, servers: &[Server]) -> Result<()> {
-    let name = &args.name;
-    verify::check(client, &[NodeProblemKind::DistantPeer])
+/// Gives the cluster's only node another address.
+async fn change_address(client: &Client, server: &Server, address: &str) -> Result<()> {
+    let manager = client.connect().await?;
+    let old = manager_address(&manager).await?;
+    let loopback = if old.starts_with('[') {
+        "[::1]"
+    } else {
+        "127.0.0.1"
+    };
+    let request = v1::JoinClusterRequest {
+        managers: vec![format!(
+            "{loopback}:{}",
+            old.rsplit(':').next().unwrap_or_default()
+        )],
+        advertise_address: address.to_owned(),
+        reconnect: true,
+        ..v1::JoinClusterRequest::default()
+    };
+    connect(server)
+        .await?
+        .bootstrap()
+        .join(request)
         .await
-        .map_err(|error| {
-            hinted(
-                format!("the network's check has failed: {error:#}"),
-                "Open UDP 2378 and 51877 between the servers, and repeat the command.",
-            )
-        })?;
-    if args.backup.is_some() {
-        backups::schedule(client, name).await?;
-    }
-    if Box::pin(crate::commands::status::run(
-        client,
-        crate::output::ListArgs::default(),
-    ))
-    .await
-    .is_err()
-    {
-        note_line(&format!(
-            "shoal: warning: the cluster has problems; see `shoal status --to {name}`"
-        ));
-    }
-    let addresses = join_all(servers.iter().map(checks::public_address)).await;
-    let addresses = Vec::from_iter(addresses.iter().flatten().map(ToString::to_string)).join(", ");
-    if !addresses.is_empty() {
-        print(&format!("Point your sites' DNS records at {addresses}.\n"))?;
-    }
-    if let Some(host) = &args.dashboard_host {
-        print(&format!(
-            "The dashboard is at https://{host}. For a login link, run `shoal user create --to {name} --role admin NAME` and `shoal user invite --to {name} NAME`.\n"
-        ))?;
-    }
-    print(&format!(
-        "The cluster {name} is ready. Deploy with `shoal up --to {name}`, and see it with `shoal dashboard --to {name}`.\n"
-    ))
+        .map_err(rpc_error)?;
+    let announced = async {
+        while !manager_address(&manager)
+            .await
+            .is_ok_and(|now| host_of(&now) == address)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let late = || format!("{} has not taken the address {address}", server.destination);
+    tokio::time::timeout(MOVE_TIMEOUT, announced)
+        .await
+        .with_context(late)
 }

@@ -9,7 +9,7 @@ use crate::{
     commands::{node::list_nodes, service::list_tasks},
     connect::Connection,
     failure::Exit,
-    output::print,
+    output::{note_line, print},
     response::rpc_error,
     view::{
         network::verify::{Fault, NodeReport, duplicate_address, missing_addresses, report},
@@ -30,11 +30,20 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct VerifyArgs {}
 
 pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
-    check(client, &[]).await
+    // An operator has turned IPv6 off on purpose.
+    match check(client, |kind| kind == Some(NodeProblemKind::NoIpv6)).await? {
+        true => Ok(()),
+        false => Err(Exit(1).into()),
+    }
 }
 
-/// Prints and judges the faults, except for the reported problems of the `tolerated` kinds.
-pub(crate) async fn check(client: &Client, tolerated: &[NodeProblemKind]) -> Result<()> {
+/// Prints the faults, and returns whether all traffic arrives. The faults that let it arrive are only warnings.
+pub(crate) async fn warn(client: &Client) -> Result<bool> {
+    check(client, |kind| kind.is_some()).await
+}
+
+/// Prints the faults, and returns whether there are none. The problems that `is_warning` selects do not count.
+async fn check(client: &Client, is_warning: fn(Option<NodeProblemKind>) -> bool) -> Result<bool> {
     let connection = client.connect().await?;
     let nodes = list_nodes(&connection).await?;
     let tasks = async || {
@@ -56,9 +65,17 @@ pub(crate) async fn check(client: &Client, tolerated: &[NodeProblemKind]) -> Res
         let mut faults = match response {
             Ok(mut response) => {
                 let kind = |problem: &v1::NodeProblem| NodeProblem::from(problem.clone()).kind();
-                response
+                for problem in response
                     .problems
-                    .retain(|problem| kind(problem).is_none_or(|kind| !tolerated.contains(&kind)));
+                    .extract_if(.., |problem| is_warning(kind(problem)))
+                {
+                    note_line(&format!(
+                        "shoal: warning: {}: {}; try: {}",
+                        node.hostname(),
+                        problem.what,
+                        problem.remedy
+                    ));
+                }
                 let mut faults = missing_addresses(&node.node.id, [&before, &after], &response.addresses);
                 faults.extend(Fault::from_response(response));
                 faults
@@ -73,10 +90,7 @@ pub(crate) async fn check(client: &Client, tolerated: &[NodeProblemKind]) -> Res
     });
     let checked: Vec<_> = checked.collect();
     print(&report(&checked))?;
-    match checked.iter().all(|node| node.faults.is_empty()) {
-        true => Ok(()),
-        false => Err(Exit(1).into()),
-    }
+    Ok(checked.iter().all(|node| node.faults.is_empty()))
 }
 
 /// Returns how many nodes are checked at a time. Each sends a burst of probes to all others, and too many bursts at once

@@ -173,7 +173,7 @@ async fn authorize(connection: &Connection, service: &ServiceSpec, args: PullArg
         ));
     }
     if args.with_registry_auth {
-        registry_login::send_to_cluster(connection, [container.image.as_str()]).await?;
+        registry_login::send_to_cluster(connection, [(service.name.clone(), service)]).await?;
     }
     Ok(())
 }

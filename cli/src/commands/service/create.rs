@@ -56,8 +56,7 @@ pub(crate) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
     let spec = build_spec(args, env, &local_env).map_err(usage)?;
     let connection = client.connect().await?;
     if with_registry_auth {
-        let images = spec.task.container.images();
-        registry_login::send_to_cluster(&connection, images.map(|(image, _)| image)).await?;
+        registry_login::send_to_cluster(&connection, [(spec.name.clone(), &spec)]).await?;
     }
     let request = v1::CreateServiceRequest {
         spec: Some(spec.into()),

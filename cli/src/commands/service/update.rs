@@ -86,8 +86,7 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         warnings = args.lists.unmatched(&current.spec);
         let spec = apply_flags(args.clone(), current.spec, &local_env).map_err(usage)?;
         if args.with_registry_auth {
-            let images = spec.task.container.images();
-            registry_login::send_to_cluster(&connection, images.map(|(image, _)| image)).await?;
+            registry_login::send_to_cluster(&connection, [(spec.name.clone(), &spec)]).await?;
         }
         let mut routing = v1::RoutingSpec::from(spec.routing.clone());
         routing.publish_from.get_or_insert_default();

@@ -35,7 +35,7 @@ use shoal_api::v1::{self, StackAction};
 use shoal_compose::Loaded;
 use shoal_core::{
     data::volumes::policy::default_policy,
-    model::{ServiceSpec, StackSpec, is_project_image},
+    model::{ServiceSpec, StackSpec},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -214,12 +214,11 @@ pub(super) async fn apply(
     let stack = spec.name.clone();
     // `--plan` must change nothing, including the credentials stored in the cluster.
     if args.with_registry_auth && !args.plan {
-        let services = spec.services.values();
-        let images = services.flat_map(|service| service.task.container.images());
-        let images = images
-            .map(|(image, _)| image)
-            .filter(|image| !is_project_image(image));
-        registry_login::send_to_cluster(&connection, images).await?;
+        let services = spec
+            .services
+            .iter()
+            .map(|(name, service)| (format!("{stack}_{name}"), service));
+        registry_login::send_to_cluster(&connection, services).await?;
     }
     let has_routes = spec
         .services

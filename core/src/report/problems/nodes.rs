@@ -2,29 +2,73 @@
 
 use super::{Observations, Problem, Subject};
 use crate::{
-    model::{Availability, Node, NodeCondition, NodeProblem, NodeProblemKind, NodeState},
+    model::{
+        Availability, Node, NodeCondition, NodeProblem, NodeProblemKind, NodeState, PathFault,
+        reason_texts::PEER_MAY_BE_DEAD,
+    },
     store::StoreView,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeMap, net::IpAddr};
 
 pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
-    // A node with a frozen disk can stop answering probes, for which its peers suspect a firewall.
-    let frozen = view
-        .nodes()
-        .filter(|node| node.conditions().any(|it| it == NodeCondition::DiskFrozen));
-    let addresses =
-        BTreeSet::from_iter(frozen.filter_map(|it| Some(it.description.as_ref()?.address.as_str())));
-    let is_effect = |problem: &Problem| {
-        let mut words = problem
-            .cause
-            .split_whitespace()
-            .map(|it| it.trim_end_matches([':', ',']));
-        problem.kind == "node-problem" && words.any(|it| addresses.contains(it))
+    let nodes = || view.nodes().map(AsRef::as_ref);
+    // A ready node displaces one that had its address before.
+    let mut by_readiness = Vec::from_iter(nodes());
+    by_readiness.sort_by_key(|node| node.status.state == NodeState::Ready);
+    let peers = BTreeMap::from_iter(
+        by_readiness
+            .into_iter()
+            .filter_map(|node| Some((address(node)?, node))),
+    );
+    let of_peers = |node| {
+        of_node(node, seen)
+            .into_iter()
+            .map(move |problem| (node, problem))
     };
-    view.nodes()
-        .flat_map(|node| of_node(node, seen))
-        .filter(|it| !is_effect(it))
+    nodes()
+        .flat_map(of_peers)
+        .filter_map(|(node, problem)| verified(node, problem, &peers))
         .collect()
+}
+
+fn address(node: &Node) -> Option<IpAddr> {
+    node.description.as_ref()?.address.parse().ok()
+}
+
+/// Returns whether `node` reports that its packets do not reach `peer`.
+fn misses(node: &Node, peer: &Node) -> bool {
+    let fault = node
+        .description
+        .as_ref()
+        .zip(address(peer))
+        .and_then(|(own, peer)| own.paths.get(&peer));
+    node.status.state == NodeState::Ready && fault == Some(&PathFault::Blocked)
+}
+
+/// Checks a node's suspicion of a firewall. A peer behind one reports the same fault, while a dead peer reports nothing.
+fn verified(node: &Node, problem: Problem, peers: &BTreeMap<IpAddr, &Node>) -> Option<Problem> {
+    if problem.kind == NodeCondition::DataPathDead.name() {
+        return peers.values().any(|peer| misses(peer, node)).then_some(problem);
+    }
+    let mut words = problem.cause.split_whitespace();
+    let peer = words.find_map(|word| peers.get(&word.trim_end_matches([':', ',']).parse().ok()?));
+    let Some(peer) = peer.filter(|_| problem.kind == "node-problem") else {
+        return Some(problem);
+    };
+    // Such a peer has a problem of its own. One with a frozen disk can stop answering probes.
+    if peer.status.state != NodeState::Ready
+        || peer.conditions().any(|kind| kind == NodeCondition::DiskFrozen)
+    {
+        return None;
+    }
+    if !problem.cause.contains(PEER_MAY_BE_DEAD) || misses(peer, node) {
+        return Some(problem);
+    }
+    let cause = format!(
+        "the node {} does not respond to it, and has probably just failed",
+        peer.name()
+    );
+    Some(problem.subject.has(problem.kind, cause, "see `shoal node ls`"))
 }
 
 fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
@@ -59,7 +103,7 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
         .description
         .iter()
         .flat_map(|it| &it.problems)
-        .filter(|problem| problem.kind() != Some(NodeProblemKind::DistantPeer));
+        .filter(|problem| !problem.kind().is_some_and(NodeProblemKind::is_remark));
     let mut problems = Vec::from_iter(reported.map(|it| subject.has(kind(it), &it.what, &it.remedy)));
     for condition in seen.conditions.get(&node.id).into_iter().flatten() {
         if problems.iter().all(|it| it.kind != condition.name()) {

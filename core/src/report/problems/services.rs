@@ -16,7 +16,7 @@ use crate::{
         },
         restart,
     },
-    report::explain,
+    report::{explain, limits},
     request::second_writers,
     store::StoreView,
 };
@@ -55,12 +55,21 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
         }),
         crate::plan::upgrade::unenforced_limit(view, &service.spec)
             .map(|cause| subject.has("limit-ignored", cause, "upgrade or remove those nodes")),
+        of_limits(view, service, &subject),
     ];
     found
         .into_iter()
         .flatten()
         .filter(|it| service.spec.own.is_none() || it.kind == "crash-loop")
         .collect()
+}
+
+fn of_limits(view: &StoreView, service: &Service, subject: &Subject) -> Option<Problem> {
+    let tasks = view.tasks_of_service(&service.id).filter(|task| is_live(task));
+    let nodes = tasks.filter_map(|task| Some(&**view.node(task.node.as_ref()?)?));
+    let (node, report) = limits::first_ignored(&service.spec, nodes)?;
+    let cause = format!("on node {}, {}", node.name(), report.what);
+    Some(subject.has("limit-ignored", cause, &report.remedy))
 }
 
 fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {

@@ -5,7 +5,7 @@
 use super::{FieldErrors, labels, names};
 use crate::{
     model::{ContainerSpec, PayloadContent, PayloadKind, PayloadSpec},
-    store::registry::login_registry,
+    store::registry::{login_registry, login_service},
 };
 use std::collections::BTreeSet;
 
@@ -16,10 +16,16 @@ pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;
 /// Swarm's limit for the name of a secret or config.
 const MAX_NAME: usize = 64;
 
+/// No service has a longer name.
+const MAX_LOGIN_OWNER: usize = 255;
+
 pub(super) fn check(errors: &mut FieldErrors, spec: &PayloadSpec, bytes: Option<&PayloadContent>) {
     match login_registry(&spec.name) {
         Some(registry) if spec.kind == PayloadKind::Secret => host(errors, registry),
         Some(_) | None => names::check_up_to(errors, "name", &spec.name, MAX_NAME),
+    }
+    if let Some(service) = login_service(&spec.name) {
+        names::check_up_to(errors, "name", service, MAX_LOGIN_OWNER);
     }
     labels(errors, "labels", &spec.labels);
     if let Some(bytes) = bytes {

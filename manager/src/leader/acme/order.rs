@@ -126,6 +126,10 @@ impl Job<'_> {
                 problem.detail.clone().unwrap_or_else(|| problem.to_string()),
                 account::is_any(it, &["badNonce", "rateLimited", "orderNotReady"]),
             ),
+            Some(Error::Timeout(_)) => (
+                "the server has not completed the order, so the next attempt places a new one".to_owned(),
+                false,
+            ),
             _ => (error_chain(&*error), !error.is::<Invalid>()),
         };
         tracing::warn!(host = self.host, error = text, "cannot obtain a certificate");

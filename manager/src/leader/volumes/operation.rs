@@ -14,9 +14,10 @@ use shoal_core::{
         },
     },
     model::{
-        Backup, NodeId, OperationId, OperationKind, OperationStep, OperationVolume, Repository,
+        Backup, NodeId, NodeState, OperationId, OperationKind, OperationStep, OperationVolume, Repository,
         VolumeOperation,
     },
+    plan::trust,
     request::{OperationProgress, VolumeChange},
     store::StoreView,
 };
@@ -73,6 +74,7 @@ pub(super) async fn run(runner: &VolumeRunner, jobs: &NodeJobs, id: &OperationId
         stalled: watch::Sender::new(false),
         warnings: Mutex::default(),
     };
+    let root_step = trust::root_step(&runner.handle.view());
     let result = tokio::select! {
         result = attempt.perform() => result,
         error = attempt.record_stalls() => return Err(error),
@@ -82,6 +84,11 @@ pub(super) async fn run(runner: &VolumeRunner, jobs: &NodeJobs, id: &OperationId
         Ok(backups) => {
             let warning = Vec::from_iter(attempt.warnings().iter().cloned()).join("; ");
             OperationProgress::Complete { backups, warning }
+        }
+        Err(AttemptError::Lost(error))
+            if is_lost_to_rotation(&runner.handle.view(), &attempt.operation, root_step) =>
+        {
+            return Err(error);
         }
         Err(AttemptError::Failed(error) | AttemptError::Lost(error)) => {
             let (kind, volume) = (
@@ -94,6 +101,17 @@ pub(super) async fn run(runner: &VolumeRunner, jobs: &NodeJobs, id: &OperationId
         Err(AttemptError::Interrupted(error)) => return Err(error),
     };
     attempt.advance(progress).await
+}
+
+/// Returns whether a rotation of the root CA explains a lost connection. It closes all that began under the old root.
+fn is_lost_to_rotation(view: &StoreView, operation: &VolumeOperation, first_step: u64) -> bool {
+    let is_rotating = view
+        .cluster()
+        .is_some_and(|cluster| cluster.status.trust.rotation.is_some());
+    let is_ready = view
+        .node(&operation.node)
+        .is_some_and(|node| node.status.state == NodeState::Ready);
+    is_ready && (is_rotating || trust::root_step(view) != first_step)
 }
 
 /// Returns a job for the operation's volumes. A restore leaves out those without a backup.

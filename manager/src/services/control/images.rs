@@ -4,7 +4,7 @@
 //! image. A spec without a digest is resolved again, since its tag may now point to another image.
 
 use crate::{
-    images::{ImageFinder, NamedImage, is_mixed, keep_platforms},
+    images::{ImageFinder, NamedImage, is_mixed, keep_platforms, registries::login_for},
     resolver::{ImageResolver, ResolvedImage},
     routing::NodeRouter,
 };
@@ -14,7 +14,7 @@ use shoal_api::{
     v1::{ErrorCode, ImageInspectRequest},
 };
 use shoal_core::{
-    model::{NodeId, PayloadContent, ServiceSpec, StackSpec, TaskSpec, project_digest},
+    model::{NodeId, ServiceSpec, StackSpec, TaskSpec, project_digest},
     request::{
         limits,
         rejection::{FieldError, Rejection},
@@ -71,7 +71,7 @@ impl ImagePinner {
     }
 
     pub(super) async fn digest(&self, reference: &str) -> Result<String, Status> {
-        Ok(self.find(reference, "reference").await?.digest)
+        Ok(self.find(None, reference, "reference").await?.digest)
     }
 
     pub(super) async fn is_built_or_loaded(&self, reference: &str) -> bool {
@@ -91,13 +91,13 @@ impl ImagePinner {
         old: Option<&ServiceSpec>,
     ) -> Result<(), Status> {
         check_limits(limits::service(spec))?;
-        self.pin_main_image(&mut spec.task, old).await?;
+        self.pin_main_image(&spec.name, &mut spec.task, old).await?;
         let container = &mut spec.task.container;
         for (image, digest) in container.mounted_images_mut() {
             let mut known = old.into_iter().flat_map(|old| old.task.container.images());
             let is_unchanged = digest.is_some() && known.any(|known| known == (image, digest.as_deref()));
             if !is_unchanged && !image.is_empty() {
-                *digest = Some(self.find(image, MOUNTS_FIELD).await?.digest);
+                *digest = Some(self.find(Some(&spec.name), image, MOUNTS_FIELD).await?.digest);
             }
         }
         Ok(())
@@ -120,7 +120,12 @@ impl ImagePinner {
         Ok(())
     }
 
-    async fn pin_main_image(&self, new: &mut TaskSpec, old: Option<&ServiceSpec>) -> Result<(), Status> {
+    async fn pin_main_image(
+        &self,
+        service: &str,
+        new: &mut TaskSpec,
+        old: Option<&ServiceSpec>,
+    ) -> Result<(), Status> {
         if let Some(old) = old.map(|old| &old.task)
             && old.container.image == new.container.image
             && old.container.image_digest == new.container.image_digest
@@ -131,7 +136,9 @@ impl ImagePinner {
         }
         // Skip an empty reference. Validation reports it later, together with all other errors.
         if !new.container.image.is_empty() {
-            let found = self.find(&new.container.image, "task.container.image").await?;
+            let found = self
+                .find(Some(service), &new.container.image, "task.container.image")
+                .await?;
             apply_pin(new, &found);
             if let Some(old) = old {
                 keep_platforms(&self.others.view(), new, &old.task);
@@ -153,14 +160,19 @@ impl ImagePinner {
             let mounted = mounted.map(|(image, _)| (image.to_owned(), MOUNTS_FIELD));
             for (image, field) in main.into_iter().chain(mounted) {
                 if !image.is_empty() {
-                    let field = || format!("services.{name}.{field}");
-                    references.entry(image).or_insert_with(field);
+                    let user = || {
+                        (
+                            format!("{}_{name}", stack.name),
+                            format!("services.{name}.{field}"),
+                        )
+                    };
+                    references.entry(image).or_insert_with(user);
                 }
             }
         }
         let found: BTreeMap<String, PinnedImage> = stream::iter(references)
-            .map(|(image, field)| async move {
-                Ok::<_, Status>((image.clone(), self.find(&image, &field).await?))
+            .map(|(image, (service, field))| async move {
+                Ok::<_, Status>((image.clone(), self.find(Some(&service), &image, &field).await?))
             })
             .buffer_unordered(RESOLVE_CONCURRENCY)
             .try_collect()
@@ -201,16 +213,16 @@ impl ImagePinner {
         }
         let (digest, login) = (
             digest.filter(|_| may_query_registry)?,
-            self.others.login_for(reference),
+            login_for(&self.others.view(), None, reference),
         );
-        let login = login.as_ref().map(PayloadContent::bytes);
+        let login = login.as_deref();
         self.local
             .registry_volumes(reference, digest, login)
             .await
             .map(BTreeSet::from_iter)
     }
 
-    async fn find(&self, reference: &str, field: &str) -> Result<PinnedImage, Status> {
+    async fn find(&self, service: Option<&str>, reference: &str, field: &str) -> Result<PinnedImage, Status> {
         if let Some(digest) = project_digest(reference) {
             return Ok(PinnedImage {
                 digest: digest.to_owned(),
@@ -236,8 +248,8 @@ impl ImagePinner {
         if let Some(loaded) = elsewhere.as_ref().filter(|found| !found.pulled) {
             return Ok(loaded.clone().into());
         }
-        let login = self.others.login_for(reference);
-        let login = login.as_ref().map(PayloadContent::bytes);
+        let login = login_for(&self.others.view(), service, reference);
+        let login = login.as_deref();
         let lookup = self.local.resolve(reference, login);
         let resolved = timeout(REGISTRY_TIMEOUT, lookup).await;
         if let (Some(pulled), Err(_) | Ok(Err(_))) = (elsewhere, &resolved) {

@@ -227,6 +227,7 @@ async fn store_login(app: &App, login: Option<Vec<u8>>, spec: &ServiceSpec) -> R
     if let Some(login) = login_for(login, &spec.task.container.image) {
         let rpc = v1::KeepLoginRequest {
             login: Some(login),
+            services: vec![spec.name.clone()],
             request_id: request_id(),
         };
         app.shoald.images().keep_login(rpc).await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use super::{NetStatus, Problem};
+use super::{Effect, NetStatus, Problem};
 use crate::desired::OtherNodes;
 use crate::nodes::{Defect, Unreachable};
 use crate::observed::Observed;
@@ -71,8 +71,9 @@ impl NetStatus {
     pub(super) fn path_problems(&self) -> Vec<Problem> {
         let topology = &self.topology;
         let unreachable = self.blocked_paths().map(|(node, silence)| {
-            let mut problem = unreachable_problem(*node, *silence);
-            if self.mesh_reaches(node.ip()) {
+            let is_alive = self.mesh_reaches(node.ip());
+            let mut problem = unreachable_problem(*node, *silence, is_alive);
+            if is_alive {
                 problem.remedy +=
                     "; if either is behind NAT, forward the port to it and advertise its public address";
             }
@@ -112,12 +113,16 @@ fn address_problem(address: IpAddr) -> Problem {
     )
 }
 
-fn unreachable_problem(node: SocketAddr, silence: Unreachable) -> Problem {
+fn unreachable_problem(node: SocketAddr, silence: Unreachable, is_alive: bool) -> Problem {
     let (node, port) = (node.ip(), node.port());
     let description = match silence {
         Unreachable::OneWay => format!(
             "packets from the node {node} arrive here, but packets to it are lost: a firewall there or \
              on the path drops UDP port {port}"
+        ),
+        Unreachable::BothWays if is_alive => format!(
+            "no packets get through to or from the node {node}: a firewall on either host or on the path drops UDP \
+             port {port}"
         ),
         Unreachable::BothWays => format!(
             "no packets get through to or from the node {node}: unless it has just failed, a firewall \
@@ -140,10 +145,10 @@ fn degraded_problem((node, defect): (IpAddr, Defect)) -> Problem {
             "use node label constraints to keep services that communicate heavily on nearby nodes",
         ),
     };
-    Problem {
-        is_distance: matches!(defect, Defect::Slow),
-        ..Problem::new(&description, remedy)
-    }
+    Problem::new(&description, remedy).with_effect(match defect {
+        Defect::Lossy => Effect::Degrading,
+        Defect::Slow => Effect::Distance,
+    })
 }
 
 fn path_mtu_problem(node: IpAddr, [max, mtu]: [u32; 2]) -> Problem {
@@ -162,4 +167,5 @@ fn path_mtu_problem(node: IpAddr, [max, mtu]: [u32; 2]) -> Problem {
         ),
         &remedy,
     )
+    .with_effect(Effect::Degrading)
 }

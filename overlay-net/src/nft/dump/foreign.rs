@@ -1,8 +1,8 @@
 //! Dumps other tools' chains, to find out whether they block our packets.
 //!
-//! Four kinds of rules are recognized: jumps, those that stop all packets or some, and those that accept all packets on a link.
+//! It recognizes jumps, rules that stop all packets or some, rules that accept all packets on a link, and the ports of any rule.
 
-use super::{RuleLocation, RuleState, read_base, read_rule, read_verdict};
+use super::{PortMatch, RuleLocation, RuleState, read_base, read_rule, read_verdict};
 use crate::netlink::{Attributes, NetlinkError, attributes, u32_be};
 use crate::nft::wire::{self, nft};
 use crate::nft::{ChainType, Expression, Family, Hook, NftSocket, TableFamily, TableName, Verdict};
@@ -39,11 +39,17 @@ pub struct ForeignRule {
     pub accepts: Option<LinkMatch>,
     /// The chain to which the rule jumps.
     pub jump: Option<String>,
+    /// The destination ports to which the rule applies, if it names any.
+    pub ports: Option<PortMatch>,
+    /// Whether the rule drops or rejects the packets that it matches.
+    pub stops: bool,
 }
 
 /// A match on a packet's input or output link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LinkMatch {
+    /// Matches every packet.
+    Any,
     /// Matches `iifname`.
     In(String),
     /// Matches `oifname`.
@@ -87,23 +93,20 @@ impl NftSocket {
                     RuleLocation::of_rule(&list).filter(|named| !named.table.starts_with(ours))
                 {
                     let (table, chain) = (named.table.to_owned(), named.chain.to_owned());
-                    let denies = denial(&list);
-                    let rule = ForeignRule {
-                        rule: read_rule(&list),
-                        stops_all: denies.as_ref().is_some_and(Vec::is_empty),
-                        denies,
-                        accepts: accepts(&list),
-                        jump: jump(&list),
-                    };
-                    rules.push((header[0], table, chain, rule));
+                    rules.push((header[0], table, chain, read_foreign_rule(&list)));
                 }
             },
         )?;
-        for (family, table, chain, rule) in rules {
+        for (family, table, chain, mut rule) in rules {
             let parent = chains
                 .iter_mut()
                 .find(|c| (c.family, &c.table, &c.chain) == (family, &table, &chain));
             if let Some(parent) = parent {
+                if let Some((ports, table)) = rule.ports.as_mut().zip(parent.table_name()) {
+                    // The set may have been deleted with its rule in the meantime.
+                    let elements = ports.set.as_ref().and_then(|set| self.elements(&table, set).ok());
+                    ports.add_elements(&Vec::from_iter(elements.unwrap_or_default().into_keys()));
+                }
                 parent.rules.push(rule);
             }
         }
@@ -120,6 +123,42 @@ impl NftSocket {
                 .any(|(family, table)| (*family, table) == (chain.family, &chain.table));
         }
         Ok(chains)
+    }
+}
+
+fn read_foreign_rule(list: &Attributes<'_>) -> ForeignRule {
+    let denies = denial(list);
+    let last = list
+        .clone()
+        .get(wire::NFTA_RULE_EXPRESSIONS)
+        .and_then(|all| attributes(all).last());
+    ForeignRule {
+        rule: read_rule(list),
+        stops_all: denies.as_ref().is_some_and(Vec::is_empty),
+        denies,
+        accepts: accepts(list),
+        jump: jump(list),
+        ports: PortMatch::read(list),
+        stops: last.is_some_and(|(_, expression)| is_stop(expression)),
+    }
+}
+
+/// Returns whether an expression drops or rejects.
+fn is_stop(expression: &[u8]) -> bool {
+    let data = attributes(
+        attributes(expression)
+            .get(wire::NFTA_EXPR_DATA)
+            .unwrap_or_default(),
+    );
+    match attributes(expression).text(wire::NFTA_EXPR_NAME) {
+        Some("reject") => true,
+        // `iptables-nft` writes some rules with xtables compatibility expressions.
+        Some("target") => data.text(1) == Some("REJECT"),
+        Some("immediate") => {
+            let verdict = attributes(data.get(2).unwrap_or_default()).get(wire::NFTA_DATA_VERDICT);
+            verdict.and_then(read_verdict) == Some(Verdict::Drop)
+        }
+        _ => false,
     }
 }
 
@@ -158,8 +197,8 @@ fn jump(list: &Attributes<'_>) -> Option<String> {
         .filter(|name| *name == "immediate")?;
     let data = attributes(attributes(last).get(wire::NFTA_EXPR_DATA)?);
     match read_verdict(attributes(data.get(2)?).get(wire::NFTA_DATA_VERDICT)?)? {
-        Verdict::Jump(chain) => Some(chain),
-        Verdict::Accept | Verdict::Drop | Verdict::Return | Verdict::Goto(_) => None,
+        Verdict::Jump(chain) | Verdict::Goto(chain) => Some(chain),
+        Verdict::Accept | Verdict::Drop | Verdict::Return => None,
     }
 }
 
@@ -173,14 +212,8 @@ fn denial(list: &Attributes<'_>) -> Option<Vec<Expression>> {
         let data = attributes(encoded);
         match fields.text(wire::NFTA_EXPR_NAME) {
             Some("counter" | "log") => {}
-            // `iptables-nft` writes some rules with xtables compatibility expressions.
             Some("match") if data.clone().text(1) == Some("comment") => {}
-            Some("target") => return (data.text(1) == Some("REJECT")).then_some(conditions),
-            Some("reject") => return Some(conditions),
-            Some("immediate") => {
-                let verdict = attributes(data.get(2).unwrap_or_default()).get(wire::NFTA_DATA_VERDICT);
-                return (verdict.and_then(read_verdict) == Some(Verdict::Drop)).then_some(conditions);
-            }
+            _ if is_stop(expression) => return Some(conditions),
             other => {
                 let name = ["meta", "payload", "bitwise", "cmp", "range"]
                     .into_iter()
@@ -215,7 +248,10 @@ fn accepts(list: &Attributes<'_>) -> Option<LinkMatch> {
             "immediate" => {
                 let verdict = attributes(data.get(2)?).get(wire::NFTA_DATA_VERDICT)?;
                 read_verdict(verdict).filter(|verdict| *verdict == Verdict::Accept)?;
-                return match kind? {
+                let Some(kind) = kind else {
+                    return Some(LinkMatch::Any);
+                };
+                return match kind {
                     wire::NFT_META_IIFNAME => Some(LinkMatch::In(link?)),
                     wire::NFT_META_OIFNAME => Some(LinkMatch::Out(link?)),
                     _ => None,

@@ -65,6 +65,8 @@ fn node() -> NodeNet {
         },
         mtu: None,
         open_host_ports: [(Protocol::Tcp, 9000)].into(),
+        moving_addresses: [[192, 0, 2, 50].into()].into(),
+        ..NodeNet::default()
     }
 }
 

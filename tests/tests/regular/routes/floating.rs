@@ -3,7 +3,10 @@
 use super::{address, create_web, curl, fails, shoal, wait_for};
 use anyhow::{Result, ensure};
 use shoal_tests::{Host, Lan, WAIT_TIMEOUT, cluster, finish, until, wait_nodes};
-use std::time::{Duration, Instant};
+use std::{
+    io::{Read, Write},
+    time::{Duration, Instant},
+};
 
 const FLOATING: &str = "198.51.100.50";
 
@@ -137,5 +140,76 @@ fn a_drain_moves_an_ipv6_address_and_runs_a_hook() -> Result<()> {
     lan.net
         .run("ip", &format!("route add 203.0.113.7 via {}", address(0)))?;
     wait_for("up", || page(&lan, "203.0.113.7"))?;
+    finish(hosts)
+}
+
+#[test]
+fn an_address_leaves_a_node_that_misses_its_visitors_or_the_tasks() -> Result<()> {
+    const NAMES: [&str; 3] = ["one", "two", "three"];
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &NAMES[..1], &NAMES[1..])?;
+    create_web(
+        &hosts[0],
+        "--route shop.test:8000 --constraint node.hostname==three",
+    )?;
+    shoal(&hosts[0], "node update --label-add role=data three")?;
+    shoal(
+        &hosts[0],
+        &format!("address create {FLOATING} --nodes node.labels.role!=data"),
+    )?;
+    wait_for("up", || page(&lan, FLOATING))?;
+
+    let first = holder(&hosts, FLOATING)?;
+    lan.with_dead_public_link(&hosts[first], || wait_for("up", || page(&lan, FLOATING)))?;
+    let second = holder(&hosts, FLOATING)?;
+    ensure!(second != first);
+
+    // The heartbeats use TCP, so all nodes stay ready.
+    let rule = format!(
+        "add table inet cut {{ chain in {{ type filter hook input priority -9 ; ip saddr {} meta l4proto udp drop ; }} ; }}",
+        address(second)
+    );
+    hosts[2].run("nft", &rule)?;
+    until("the address to return", WAIT_TIMEOUT, || {
+        ensure!(holder(&hosts, FLOATING)? == first);
+        page(&lan, FLOATING)
+    })?;
+    hosts[2].run("nft", "delete table inet cut")?;
+    finish(hosts)
+}
+
+#[test]
+fn a_drain_lets_an_open_request_finish_before_the_address_moves() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &["two", "three"])?;
+    let server = r#"mkdir -p /www/cgi-bin; cd /www; echo up >index.html
+        printf '#!/bin/sh\necho; echo begun; sleep 4; echo ended' >cgi-bin/slow; chmod +x cgi-bin/slow; exec httpd -f -p 8000"#;
+    let flags = [
+        "--route=shop.test:8000,tls=off",
+        "--constraint=node.hostname==three",
+    ];
+    hosts[0].create("web", &flags, &["sh", "-c", server])?;
+    shoal(
+        &hosts[0],
+        &format!("address create {FLOATING} --nodes node.hostname!=three"),
+    )?;
+    wait_for("up", || curl(&lan.net, FLOATING, "-f http://shop.test/"))?;
+    let first = holder(&hosts, FLOATING)?;
+
+    let mut stream = lan.net.connect(&format!("{FLOATING}:80"))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
+    stream.write_all(b"GET /cgi-bin/slow HTTP/1.0\r\nHost: shop.test\r\n\r\n")?;
+    stream.read_exact(&mut [0])?;
+    shoal(
+        &hosts[0],
+        &format!("node update --availability drain {}", hosts[first].name()),
+    )?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    ensure!(response.ends_with("begun\nended\n"), "{response}");
+    until("the address to move", WAIT_TIMEOUT, || {
+        ensure!(holder(&hosts, FLOATING)? != first);
+        curl(&lan.net, FLOATING, "-f http://shop.test/")
+    })?;
     finish(hosts)
 }

@@ -1,11 +1,11 @@
-//! Three emulated Debian servers with the .deb: `cluster setup`, routine work, an orderly reboot, power cuts and a failing disk.
+//! Emulated Debian servers with the packages: `cluster setup`, routine work, an orderly reboot, power cuts and a failing disk.
 
 use super::programs;
 use crate::setup::{deploy_and_restore, expect, keys, shell};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
-    Lan, Machine, Pebble, S3Server, Webhook, busybox_archive, install_cluster, start_servers, trial_package,
-    until,
+    Lan, Machine, Pebble, S3Server, System, Webhook, busybox_archive, curl, install_cluster, start_servers,
+    trial_package, until,
 };
 use std::{fs, time::Duration};
 
@@ -61,7 +61,7 @@ fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Resul
         "/srv/shoal.deb",
         fs::read(trial_package(&programs(), tempfile::tempdir()?.path())?)?,
     )?;
-    laptop.write_file("/srv/key", Machine::ssh_key()?)?;
+    laptop.write_file("/srv/key", machines[0].ssh_key()?)?;
     laptop.write_file("/srv/keys", keys(&s3, S3Server::SECRET_KEY))?;
     shell(
         &laptop,
@@ -102,6 +102,50 @@ fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Resul
         ensure!(
             (machines[2].run("tail -c 4 /proc/$(cat /run/shoal/shoald.pid)/exe")? == "next") == is_changed
         );
+    }
+    laptop.finish_bare()
+}
+
+#[test]
+fn the_deb_and_the_tarball_serve_a_site_on_debian_13_across_a_reboot() -> Result<()> {
+    let (lan, packages) = (Lan::new()?, tempfile::tempdir()?);
+    let laptop = lan.client("laptop")?;
+    trial_package(&programs(), packages.path())?;
+    for file in fs::read_dir(packages.path())? {
+        let file = file?;
+        laptop.write_file(
+            format!("/srv/{}", file.file_name().display()),
+            fs::read(file.path())?,
+        )?;
+    }
+    laptop.write_file("/srv/busybox.tar", busybox_archive("amd64")?)?;
+    shell(
+        &laptop,
+        "root",
+        "useradd -m you; dpkg-deb -x /srv/*.deb /opt; ln -s usr/bin /opt/shoal",
+    )?;
+    for (name, number, package) in [("tarball", 12, "*.tar.gz"), ("deb", 13, "*.deb")] {
+        let machine = Machine::start_with(&lan, name, number, System::Debian13)?;
+        laptop.write_file("/srv/key", machine.ssh_key()?)?;
+        machine.wait_booted()?;
+        let address = &machine.address;
+        let script = format!(
+            "install -Dm 600 /srv/key .ssh/id_ed25519; echo StrictHostKeyChecking accept-new >.ssh/config
+            shoal cluster setup {name} root@{address} --package /srv/{package} --dispatcher-heartbeat 5s
+            shoal --to {name} image load </srv/busybox.tar
+            shoal --to {name} service create -qd --name web --init --limit-memory 32M --route shop.test:80,tls=off \
+                busybox:1 sh -c 'echo open >/index.html; exec httpd -f -h /'"
+        );
+        expect(&laptop, &script, "is ready")?;
+        let wait_served = || {
+            until("the site", TIMEOUT, || {
+                ensure!(curl(&lan.net, address, "-f http://shop.test/")?.contains("open"));
+                machine.run("systemctl is-active shoald; shoal status")
+            })
+        };
+        wait_served()?;
+        machine.reboot()?;
+        wait_served()?;
     }
     laptop.finish_bare()
 }

@@ -14,6 +14,7 @@ mod records;
 mod refactoring;
 mod steps;
 mod testbed;
+mod visitors;
 mod workload;
 
 use super::{faults::report, save_artifacts, setting, wait_for_agreement};

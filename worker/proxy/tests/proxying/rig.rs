@@ -93,6 +93,7 @@ impl Rig {
             config: Some(Arc::new(self.config.clone())),
             services: Some(vec![Arc::new(self.service.clone())]),
             retire: false,
+            close_connections: false,
             metrics: true,
             notices: true,
         };

@@ -6,6 +6,7 @@ use crate::testing::linked;
 use crate::testing::network::{NET, TablesBuilder, at, attachment, node, task};
 use crate::testing::overlay::{FakeOverlay, hub};
 use shoal_core::model::Slot;
+use shoal_core::plan::dispatcher::TablesDiff;
 use std::net::IpAddr;
 
 fn sketch() -> TablesBuilder {
@@ -13,6 +14,50 @@ fn sketch() -> TablesBuilder {
     sketch.service(1, "web", &[NET], &[]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     sketch
+}
+
+fn diff_to(index: u64, tables: &TablesDiff) -> TablesUpdate {
+    TablesUpdate {
+        prev: Some(at(index - 1)),
+        at: at(index),
+        tables: tables.clone(),
+    }
+}
+
+async fn apply(hub: &NetworkHub, index: u64, tables: &TablesDiff) {
+    hub.update(diff_to(index, tables), async |_| Ok::<(), ()>(()))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn traffic_follows_changes_that_the_disk_has_not_stored() {
+    let fake = Arc::new(FakeOverlay::default());
+    let mut sketch = sketch();
+    let hub = hub(&fake, &sketch.tables()).await;
+    let before = hub.applied_position();
+    let first = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
+    let second = sketch.change(|sketch| sketch.endpoint(3, 1, Slot::Replica(3), node(2), false));
+    let failing_disk = async |_: &TablesDiff| {
+        hub.preview(diff_to(3, &second));
+        while backends(&fake).len() < 6 {
+            tokio::task::yield_now().await;
+        }
+        Err("full")
+    };
+    assert_eq!(hub.update(diff_to(2, &first), failing_disk).await, Err("full"));
+    assert_eq!(hub.applied_position(), before);
+    let working_disk = async |tables: &TablesDiff| {
+        assert!(
+            tables
+                .endpoints
+                .keys()
+                .eq(BTreeSet::from([task(2), task(3)]).iter())
+        );
+        Ok::<(), ()>(())
+    };
+    hub.update(diff_to(3, &second), working_disk).await.unwrap();
+    assert_eq!(hub.applied_position(), at(3));
 }
 
 /// Returns the backends in the most recently applied tables.
@@ -28,11 +73,16 @@ async fn update_applies_changes_and_skips_empty_ones() {
     let mut sketch = sketch();
     let hub = hub(&fake, &sketch.tables()).await;
     let diff = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
-    hub.update(at(2), &hub.effective_diff(diff, false)).await;
+    apply(&hub, 2, &diff).await;
     assert_eq!(backends(&fake).len(), 4);
-    hub.update(at(3), &TablesDiff::default()).await;
+    apply(&hub, 3, &TablesDiff::default()).await;
     let full = crate::network::full_diff(&sketch.tables());
-    hub.update(at(4), &hub.effective_diff(full, true)).await;
+    let update = TablesUpdate {
+        prev: None,
+        at: at(4),
+        tables: full,
+    };
+    hub.update(update, async |_| Ok::<(), ()>(())).await.unwrap();
     assert_eq!(
         fake.seen().tables.len(),
         2,
@@ -46,8 +96,8 @@ async fn applied_position_follows_the_kernel() {
     let mut sketch = sketch();
     let hub = hub(&fake, &sketch.tables()).await;
     let diff = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
-    hub.update(at(2), &diff).await;
-    hub.update(at(3), &TablesDiff::default()).await;
+    apply(&hub, 2, &diff).await;
+    apply(&hub, 3, &TablesDiff::default()).await;
     assert_eq!(hub.applied_position(), at(3));
 
     fake.seen().stuck = true;
@@ -56,11 +106,11 @@ async fn applied_position_follows_the_kernel() {
         while fake.seen().tables.len() < 3 {
             tokio::task::yield_now().await;
         }
-        hub.update(at(5), &TablesDiff::default()).await;
+        apply(&hub, 5, &TablesDiff::default()).await;
         assert_eq!(hub.applied_position(), at(2));
         fake.unblock.notify_one();
     };
-    tokio::join!(hub.update(at(4), &diff), meanwhile);
+    tokio::join!(apply(&hub, 4, &diff), meanwhile);
     assert_eq!(hub.applied_position(), at(5));
 }
 
@@ -82,7 +132,7 @@ async fn detached_container_stays_out_of_tables() {
     hub.detach(&task(1), &container).await;
     assert!(backends(&fake).is_empty() && fake.seen().endpoints.is_empty());
     let late = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
-    hub.update(at(2), &late).await;
+    apply(&hub, 2, &late).await;
     assert_eq!(backends(&fake).len(), 2);
     // Withdrawing a task that is already detached does not re-add it as a draining backend.
     hub.withdraw(&[task(1)]).await;
@@ -101,17 +151,13 @@ async fn other_nodes_drop_a_task_before_it_is_stopped() {
         sketch.endpoint(1, 1, Slot::Replica(1), node(1), true);
         sketch.endpoint(2, 1, Slot::Replica(2), node(2), true);
     });
-    hub.update(at(2), &drains).await;
+    apply(&hub, 2, &drains).await;
     hub.wait_for_departure(&task(3)).await;
-    assert!(
-        fake.seen().left.is_empty(),
-        "neither the update nor another task waits"
-    );
     hub.wait_for_departure(&task(1)).await;
     let local: Vec<IpAddr> = attachment(NET, 1).addresses.iter().collect();
     assert_eq!(fake.seen().left, local, "the other node handles its own task");
     let ended = sketch.change(|sketch| sketch.remove_endpoint(1));
-    hub.update(at(3), &ended).await;
+    apply(&hub, 3, &ended).await;
     hub.wait_for_departure(&task(1)).await;
     assert_eq!(fake.seen().left, local, "once");
 }

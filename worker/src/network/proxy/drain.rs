@@ -16,6 +16,9 @@ const MAX_DRAIN: Duration = Duration::from_secs(10);
 /// The kernel reports no event when a connection closes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The interval of searches for the proxies of nodes that are down. Each reads all tracked connections.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A node confirms that a task is leaving shortly before its proxy knows.
 const PROXY_LAG: Duration = Duration::from_millis(200);
 
@@ -26,6 +29,7 @@ pub(crate) async fn wait_for_requests(
     grace: Option<Duration>,
 ) {
     let (start, limit) = (Instant::now(), grace.unwrap_or_default().max(MAX_DRAIN));
+    let (mut lost, mut next_search) = (BTreeSet::new(), start);
     sleep(PROXY_LAG).await;
     while start.elapsed() < limit {
         // Reopen the namespace each time, because that fails once the container has exited.
@@ -36,10 +40,14 @@ pub(crate) async fn wait_for_requests(
             .ok()
             .flatten()
             .unwrap_or_default();
-        if !connections
-            .iter()
-            .any(|(port, peer)| ports.contains(port) && network.is_host_address(*peer))
-        {
+        let mut proxies = connections
+            .into_iter()
+            .filter(|(port, peer)| ports.contains(port) && network.is_host_address(*peer));
+        let Some((_, first)) = proxies.next() else { return };
+        if Instant::now() >= next_search {
+            (lost, next_search) = (network.lost_clients().await, Instant::now() + SEARCH_INTERVAL);
+        }
+        if lost.contains(&first) && proxies.all(|(_, peer)| lost.contains(&peer)) {
             return;
         }
         sleep(POLL_INTERVAL).await;

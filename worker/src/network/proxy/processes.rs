@@ -60,7 +60,7 @@ impl Processes {
         &mut self,
         services: RoutedServices,
         role: ProxyRole,
-        metrics: bool,
+        wishes: Command,
     ) -> Status {
         let (old_services, old_role) = self.sent.take().unzip();
         let mut command = Command {
@@ -70,9 +70,8 @@ impl Processes {
             },
             services: (old_services.as_ref() != Some(&services))
                 .then(|| services.values().cloned().collect()),
-            retire: false,
             notices: true,
-            metrics,
+            ..wishes
         };
         self.sent = Some((services, role));
         let mut status = Status::default();
@@ -88,7 +87,10 @@ impl Processes {
         (command.retire, command.metrics) = (true, false);
         for mut process in std::mem::take(&mut self.retiring) {
             match process.call(&command).await {
-                Ok(_) => self.retiring.push(process),
+                Ok(old) => {
+                    status.open_requests += old.open_requests;
+                    self.retiring.push(process);
+                }
                 Err(_exited) => process.kill().await,
             }
         }

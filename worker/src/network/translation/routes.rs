@@ -5,6 +5,7 @@ use shoal_core::model::{ServiceId, TaskId};
 use shoal_http_protocol::{RoutedService, RoutedTask};
 use shoal_overlay_net::desired::{GroupId, OrdMap, Published};
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 pub(crate) type RoutedServices = OrdMap<ServiceId, Arc<RoutedService>>;
@@ -37,6 +38,20 @@ impl Translation {
             self.tables.node = self.node_net();
         }
         changed
+    }
+
+    /// Returns whether the ports have changed.
+    pub(crate) fn set_visited_ports(&mut self, ports: BTreeSet<u16>) -> bool {
+        std::mem::replace(&mut self.tables.node.visited_ports, ports) != self.tables.node.visited_ports
+    }
+
+    /// Returns whether the address's state has changed.
+    pub(crate) fn set_moving(&mut self, address: IpAddr, is_moving: bool) -> bool {
+        let addresses = &mut self.tables.node.moving_addresses;
+        match is_moving {
+            true => addresses.insert(address),
+            false => addresses.remove(&address),
+        }
     }
 
     pub(super) fn update_routes(&mut self, id: &ServiceId) {

@@ -5,7 +5,7 @@
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -115,7 +115,7 @@ fn without_services() -> Outcome<Tables> {
                 v6: Some("fd00:1::2".parse()?),
             },
             mtu: None,
-            open_host_ports: BTreeSet::new(),
+            ..NodeNet::default()
         },
         networks: BTreeMap::from([("bench".parse()?, Arc::new(network))]),
         ..Tables::default()

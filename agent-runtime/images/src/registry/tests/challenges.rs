@@ -314,3 +314,41 @@ async fn real_registry_requires_valid_login() {
     let others = open(scratch.path(), "none").await;
     assert!(pull_into(&others, &registry.address, None).await.pulled.is_err());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_login_gives_way_to_the_next_and_then_to_none() {
+    let login = |user: &str, fallback: Option<Credential>| Credential {
+        username: user.to_owned(),
+        password: "secret".to_owned(),
+        fallback: fallback.map(Box::new),
+        ..Credential::default()
+    };
+    let logins = login("ci", Some(login("team", None)));
+    for (admitted, token_requests) in [("account=team", 2), ("anonymous", 3), ("nobody", 3)] {
+        let server = MockServer::start(move |address, request| match request.path.as_str() {
+            path if path.contains(admitted) => token("good"),
+            path if path.starts_with("/token") && admitted == "anonymous" && !path.contains("account") => {
+                token("good")
+            }
+            path if path.starts_with("/token") => MockResponse(403, Vec::new(), Vec::new()),
+            _ if has_token(request, "good") => serve_image(request),
+            _ => bearer_challenge(address),
+        })
+        .await;
+        match pull(&server, Some(&logins)).await.pulled {
+            Ok(digest) => assert!(admitted != "nobody" && digest == image_digest()),
+            Err(error) => assert!(
+                admitted == "nobody" && error.contains("\"ci\"") && error.contains("\"team\""),
+                "{error}"
+            ),
+        }
+        let requests = server.requests();
+        assert_eq!(
+            requests
+                .iter()
+                .filter(|request| request.path.starts_with("/token"))
+                .count(),
+            token_requests
+        );
+    }
+}

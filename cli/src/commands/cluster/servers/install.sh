@@ -14,11 +14,14 @@ touch installing
 before=$(cat /run/shoal/shoald.pid 2>/dev/null || true)
 rm -f current.deb
 if [ -e "$1/package.deb" ]; then
-    dpkg -i "$1/package.deb" >&2
+    patiently dpkg -i "$1/package.deb"
     ln "$1/package.deb" current.deb
     sha256sum /usr/bin/shoald >current.sum
 else
     cp -r --remove-destination "$1/usr" /
+    if [ -d /etc/needrestart/conf.d ] && [ -e "$1/usr/share/shoal/needrestart.conf" ]; then
+        cp "$1/usr/share/shoal/needrestart.conf" /etc/needrestart/conf.d/shoal.conf
+    fi
     groupadd --system --force shoal
     systemctl daemon-reload
 fi

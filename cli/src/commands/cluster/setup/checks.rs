@@ -1,17 +1,13 @@
-//! Decides whether servers can form a cluster, and at which addresses. Changes nothing.
+//! Decides whether servers can form a cluster. Changes nothing.
 
-use crate::{
-    commands::cluster::servers::{Server, all_of},
-    context::add_missing,
-    failure::hinted,
-};
+use crate::{commands::cluster::servers::Server, failure::hinted};
 use anyhow::Result;
-use futures::future::join_all;
 use std::net::IpAddr;
 
 /// Certificates and S3's signatures tolerate a few minutes.
 const MAX_CLOCK_ERROR: u64 = 60;
 const MIN_FREE_MIB: u64 = 1024;
+const NEEDED_PROGRAMS: [&str; 7] = ["bash", "grep", "groupadd", "ip", "sha256sum", "ss", "timeout"];
 const OLDEST_KERNEL: [u32; 2] = [5, 12];
 
 /// `cluster` is the ID of the cluster to extend, or empty. `names` has the hostnames of its nodes and of the new servers.
@@ -34,6 +30,11 @@ pub(super) fn check(server: &Server, cluster: &str, names: &[&str], ports: &[&st
         fail(
             "it is a member of a cluster, but its daemon does not serve",
             "See `systemctl status shoald` and `shoal cluster info` there.",
+        )
+    } else if let Some(program) = NEEDED_PROGRAMS.iter().find(|program| server.lacks(program)) {
+        fail(
+            &format!("it has no {program}"),
+            "Install it. `ip` and `ss` are in the package iproute2 or iproute.",
         )
     } else if server.clock_error > MAX_CLOCK_ERROR {
         fail(
@@ -71,51 +72,23 @@ pub(super) fn check(server: &Server, cluster: &str, names: &[&str], ports: &[&st
     }
 }
 
-/// Returns for each new server an address that all other servers reach, preferably a private one.
-pub(super) async fn choose_addresses(
-    new: &[&Server],
-    all: &[Server],
-    subnet: Option<ipnet::IpNet>,
-    port: u16,
-) -> Result<Vec<String>> {
-    let mut lists = Vec::new();
-    for server in new {
-        // An address that several servers have belongs to a local bridge.
-        let is_unique = |address: &&str| {
-            all.iter()
-                .filter(|it| it.facts("address").any(|it| it == *address))
-                .count()
-                == 1
-        };
-        let mut list: Vec<IpAddr> = server
-            .facts("address")
-            .filter(is_unique)
-            .filter_map(|it| it.parse().ok())
-            .collect();
-        list.sort_by_key(|it| (it.is_ipv6(), !matches!(it, IpAddr::V4(it) if it.is_private())));
-        add_missing(&mut list, public_address(server).await);
-        list.retain(|address| subnet.is_none_or(|it| it.contains(address)));
-        lists.push(Vec::from_iter(list.iter().map(ToString::to_string)));
+/// Fails unless the servers could announce this floating address.
+pub(super) fn check_floating(address: IpAddr, servers: &[Server]) -> Result<()> {
+    let subnets = servers.iter().flat_map(|server| server.facts("subnet"));
+    let subnets = Vec::from_iter(subnets.filter_map(|subnet| subnet.parse::<ipnet::IpNet>().ok()));
+    if subnets.iter().any(|subnet| subnet.addr() == address) {
+        Err(hinted(
+            format!("--address: {address} belongs to a server"),
+            "Choose a free address in the servers' subnet.",
+        ))
+    } else if !subnets.iter().any(|subnet| subnet.contains(&address)) {
+        Err(hinted(
+            format!("--address: no server's subnet contains {address}"),
+            "For a cloud provider's address, run `shoal address create --hook` after the setup.",
+        ))
+    } else {
+        Ok(())
     }
-    let candidates = Vec::from_iter(lists.iter().flatten().map(String::as_str));
-    let reached = all_of(join_all(all.iter().map(|it| it.reachable(port, &candidates))).await)?;
-    all_of(new.iter().zip(&lists).map(|(server, list)| {
-        let is_open = |address: &&String| {
-            all.iter()
-                .zip(&reached)
-                .all(|(it, found)| it.destination == server.destination || found.contains(address))
-        };
-        list.iter().find(is_open).cloned().ok_or_else(|| {
-            hinted(
-                format!(
-                    "{}: the other servers reach port {port} at none of its addresses ({})",
-                    server.destination,
-                    list.join(", ")
-                ),
-                format!("Open TCP {port}, and UDP 2378 and 51877, between the servers."),
-            )
-        })
-    }))
 }
 
 /// Returns the address that `ssh` connects to. Behind 1:1 NAT, the server does not know it.

@@ -52,6 +52,9 @@ impl Operator<'_> {
         for (name, writer) in &self.writers {
             writer.set_service(self.model.expected.compose_name(name));
         }
+        for (name, visitor) in &self.visitors {
+            visitor.set_service(self.model.expected.compose_name(name));
+        }
         for service in self.model.expected.services.clone() {
             if self.model.must_run(&service, is_degraded) {
                 self.wait_for_service(&service, since)?;

@@ -8,6 +8,7 @@ use super::{
     records::Period,
     steps::{Action, Edit, Fault, Restore, Role, Step},
     testbed::{NODES, Outcome, PROJECT, Testbed, address},
+    visitors::Visitor,
     workload::Writer,
 };
 use anyhow::{Context, Result, ensure};
@@ -26,6 +27,8 @@ pub(super) struct Operator<'a> {
     pub(super) model: Model,
     /// The client of each service that has data.
     pub(super) writers: BTreeMap<&'static str, Rc<Writer>>,
+    /// The client of each service that comes through the floating address.
+    pub(super) visitors: BTreeMap<&'static str, Visitor>,
     /// The number of backups that were restored as copies.
     pub(super) copies: usize,
     /// The number of faults that began at the stop, exit or start of a task.
@@ -53,7 +56,12 @@ impl<'a> Operator<'a> {
             let writer = Writer::start(testbed.lan.net.try_clone()?, addresses, service.compose_name());
             writers.insert(service.name, Rc::new(writer));
         }
+        let visitors = project
+            .services
+            .iter()
+            .map(|service| Ok((service.name, Visitor::start(testbed, service.compose_name())?)));
         let mut operator = Self {
+            visitors: visitors.collect::<Result<_>>()?,
             testbed,
             model: Model::new(project.clone()),
             writers,
@@ -105,6 +113,7 @@ impl<'a> Operator<'a> {
         let waits_for_stack = matches!(step.action, Action::Deploy(_) | Action::Rollback(_));
         self.check_services(waits_for_stack && outcome.has_succeeded)
             .and_then(|()| self.check_backups(false))
+            .and_then(|()| self.check_visitors())
             .with_context(|| format!("after the outcome: {outcome}"))?;
         Ok(outcome)
     }
@@ -122,12 +131,13 @@ impl<'a> Operator<'a> {
             .map(|writer| writer.ledger().acknowledged_count());
         Ok(format!(
             "passed with {} acknowledged records, {} restored backups, {} aimed faults, \
-             and {} services and {} connections kept through faults",
+             and {} services and {} connections kept through faults; visitors failed for at most {:.1?}",
             records.sum::<usize>(),
             self.model.backups.len(),
             self.aimed_faults,
             self.kept_containers,
-            self.kept_connections
+            self.kept_connections,
+            self.check_visitors()?
         ))
     }
 
@@ -162,6 +172,7 @@ impl<'a> Operator<'a> {
             Action::RebootAll => self.reboot(&self.testbed.powered()),
             Action::PowerOff => self.power_off(service),
             Action::Break(fault) => self.break_node(service, fault),
+            Action::CutHolder(cut) => self.cut_holder(service, cut),
             Action::Wait => Ok(Outcome::done()),
             Action::Repair => self.repair(),
         }

@@ -53,6 +53,8 @@ pub(super) enum Action {
     PowerOff,
     /// Breaks a part of a node until the alert arrives.
     Break(Fault),
+    /// Cuts a path of the node that has the floating address.
+    CutHolder(Cut),
     /// Runs no command during the step's fault.
     Wait,
     /// Powers on and activates all nodes.
@@ -64,6 +66,14 @@ pub(super) enum Fault {
     DataPath,
     FullDisk,
     FrozenDisk,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Cut {
+    /// The path to the gateway, through which visitors come.
+    PublicLink,
+    /// The path to one other node. Both still reach the third.
+    Peer,
 }
 
 /// The change to the project before a deploy.
@@ -99,7 +109,7 @@ enum Target {
 
 /// Each action with its name in a script, its target and its relative frequency. A second row for an action favours some
 /// of its targets.
-const ACTIONS: [(Action, &str, Target, usize); 36] = [
+const ACTIONS: [(Action, &str, Target, usize); 38] = [
     (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
     (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
     (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
@@ -165,6 +175,13 @@ const ACTIONS: [(Action, &str, Target, usize); 36] = [
     (Action::Break(Fault::DataPath), "cut-data-path", Target::Any, 0),
     (Action::Break(Fault::FullDisk), "fill-disk", Target::Any, 0),
     (Action::Break(Fault::FrozenDisk), "freeze-disk", Target::Any, 0),
+    (
+        Action::CutHolder(Cut::PublicLink),
+        "cut-public-link",
+        Target::Nothing,
+        3,
+    ),
+    (Action::CutHolder(Cut::Peer), "cut-holder-from", Target::Any, 5),
     (Action::Repair, "repair", Target::Nothing, 0),
 ];
 
@@ -193,7 +210,13 @@ impl Action {
     fn is_physical(self) -> bool {
         matches!(
             self,
-            Self::Reboot | Self::RebootAll | Self::PowerOff | Self::Break(_) | Self::Wait | Self::Repair
+            Self::Reboot
+                | Self::RebootAll
+                | Self::PowerOff
+                | Self::Break(_)
+                | Self::CutHolder(_)
+                | Self::Wait
+                | Self::Repair
         )
     }
 
@@ -276,7 +299,7 @@ pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<
             _ if is_operator => {}
             Action::Backup(_) => backed_up.extend([service]),
             Action::Drain | Action::DrainWithVolumes | Action::PowerOff => is_degraded = true,
-            Action::Repair => is_degraded = false,
+            Action::Repair | Action::CutHolder(_) => is_degraded = false,
             _ => {}
         }
         let role = if is_operator { Role::Operator } else { Role::Admin };
