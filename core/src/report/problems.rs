@@ -97,6 +97,8 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
             }),
     );
     problems.sort();
+    // Several reports of a node can have one cause.
+    problems.dedup();
     problems
 }
 

@@ -388,16 +388,21 @@ mod tests {
         for (first_fitting_step, reduction) in [(0, None), (3, Some(80))] {
             let (node, start) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
             let (mut paths, mut random, mut found) = (Paths::default(), 1_u32, None);
+            let mut arrives = || {
+                random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+                random > u32::MAX / 4
+            };
             paths.set_nodes(&[node].into(), &BTreeSet::new(), start);
             for _ in 0..2000 {
                 let now = paths.next_deadline().unwrap();
                 let (_, round) = paths.begin_due_round(now).unwrap();
                 let sizes = u8::try_from(round.sizes).unwrap();
-                for step in (first_fitting_step..sizes).map(Some).chain([None]) {
-                    random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-                    if random > u32::MAX / 4 {
-                        paths.update(node, |path| path.record_ack(round.number, step, now));
-                    }
+                for step in (first_fitting_step..sizes)
+                    .map(Some)
+                    .chain([None])
+                    .filter(|_| arrives())
+                {
+                    paths.update(node, |path| path.record_ack(round.number, step, now));
                 }
                 found = paths.get(node).unwrap().findings(now).mtu_reduction;
                 assert!(

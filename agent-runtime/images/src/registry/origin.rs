@@ -36,6 +36,10 @@ pub struct SourceError {
 }
 
 #[derive(Clone, Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a pull has one, and most are registries"
+)]
 pub(crate) enum Origin {
     Registry(RegistryClient),
     Nodes(Arc<dyn BlobSource>),

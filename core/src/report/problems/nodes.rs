@@ -82,7 +82,7 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
             .map(|_| format!("`shoal node demote {name}` and "))
             .unwrap_or_default();
         let step = format!(
-            "start the machine and its shoald, or run {demote}`shoal node rm {name}` if it is gone for good"
+            "start the machine and its shoald, check its network to the managers, or run {demote}`shoal node rm {name}` if it is gone for good"
         );
         return Vec::from_iter(
             (!is_in_maintenance).then(|| subject.has("node-down", &node.status.message, step)),

@@ -134,7 +134,17 @@ fn slot_fault(
             && now.since(old.status.at) < CRASH_WINDOW
     };
     let is_running = task.status.state == TaskState::Running;
-    let is_blocked = is_unplaceable(task)
+    // A replica that was lost with its node waits for a service that may have been lost too.
+    let is_stranded = task
+        .wait
+        .as_ref()
+        .is_some_and(|wait| wait.code == WaitCode::Dependency)
+        && tasks
+            .iter()
+            .filter_map(|old| view.node(old.node.as_ref()?))
+            .any(|node| node.status.state == NodeState::Down);
+    let is_blocked = is_stranded
+        || is_unplaceable(task)
         || task
             .wait
             .as_ref()

@@ -158,16 +158,16 @@ impl ImagePinner {
             let mounted = container.mounted_images_mut();
             let mounted = mounted.filter(|(_, digest)| needs_pin(digest.as_ref()));
             let mounted = mounted.map(|(image, _)| (image.to_owned(), MOUNTS_FIELD));
-            for (image, field) in main.into_iter().chain(mounted) {
-                if !image.is_empty() {
-                    let user = || {
-                        (
-                            format!("{}_{name}", stack.name),
-                            format!("services.{name}.{field}"),
-                        )
-                    };
-                    references.entry(image).or_insert_with(user);
-                }
+            for (image, field) in main
+                .into_iter()
+                .chain(mounted)
+                .filter(|(image, _)| !image.is_empty())
+            {
+                let user = (
+                    format!("{}_{name}", stack.name),
+                    format!("services.{name}.{field}"),
+                );
+                references.entry(image).or_insert(user);
             }
         }
         let found: BTreeMap<String, PinnedImage> = stream::iter(references)

@@ -11,7 +11,7 @@ fn a_rebooted_node_answers_the_first_call_and_a_demoted_one_leaves_at_once() -> 
     let list_images = ["image", "ls", "--node", "three"];
     hosts[0].shoal(&list_images)?;
     hosts[2].power_off()?;
-    hosts[2].power_on()?;
+    hosts[2].start_daemon()?;
     until("the next session", WAIT_TIMEOUT, || {
         ensure!(hosts[2].daemon_log().matches("in session with a manager").count() > 1);
         wait_nodes(&hosts[0], 3)

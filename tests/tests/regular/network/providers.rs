@@ -2,7 +2,7 @@
 
 use super::{client, with_blue};
 use anyhow::{Result, ensure};
-use shoal_tests::{HOST_V4, Host, OUTSIDE_V4, Outside, WAIT_TIMEOUT, curl, until, wait_for};
+use shoal_tests::{HOST_V4, OUTSIDE_V4, Outside, WAIT_TIMEOUT, curl, until, wait_for};
 use std::io::{ErrorKind, Read, Write};
 
 #[test]
@@ -32,7 +32,7 @@ fn a_reply_with_a_hop_limit_of_two_arrives_and_missing_ipv6_is_refused() -> Resu
 
 #[test]
 fn a_firewall_that_hides_routes_is_a_problem_until_it_is_opened() -> Result<()> {
-    let host = Host::with_busybox("hidden")?;
+    let host = with_blue("hidden")?;
     let outside = Outside::new(&host)?;
     for rule in [
         "-i lo -j ACCEPT",
@@ -41,7 +41,7 @@ fn a_firewall_that_hides_routes_is_a_problem_until_it_is_opened() -> Result<()> 
     ] {
         host.run("iptables-nft", &format!("-A INPUT {rule}"))?;
     }
-    host.create_web("web", &["--route", "shop.test:80,tls=off"])?;
+    host.create_web("web", &["--network", "blue", "--route", "shop.test:80,tls=off"])?;
     let status = || Ok(String::from_utf8(host.shoal_output(&["status"])?.stdout)?);
     wait_for("firewall", status)?;
     let page = || curl(&outside.net, HOST_V4, "-f http://shop.test/");

@@ -184,7 +184,9 @@ fn a_drain_lets_an_open_request_finish_before_the_address_moves() -> Result<()> 
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
     let server = r#"mkdir -p /www/cgi-bin; cd /www; echo up >index.html
         printf '#!/bin/sh\necho; echo begun; sleep 4; echo ended' >cgi-bin/slow; chmod +x cgi-bin/slow; exec httpd -f -p 8000"#;
+    shoal(&hosts[0], "network create back")?;
     let flags = [
+        "--network=back",
         "--route=shop.test:8000,tls=off",
         "--constraint=node.hostname==three",
     ];
