@@ -9,6 +9,7 @@ mod filter;
 mod reader;
 mod record;
 mod replay;
+mod skip;
 mod tail;
 mod watch;
 
@@ -128,13 +129,16 @@ impl Logs {
             })?),
             false => None,
         };
+        let skipper = skip::Skipper::new(&query.filter);
         // Without a filter, find the tail by scanning backwards, so that the log's length does not matter.
         let (from_end, line_filter) = match query.filter.is_empty() {
             true => (query.tail, LineFilter::default()),
             false => (None, LineFilter::new(query.filter, query.tail)),
         };
         let opened = blocking(&directory, move |directory| {
-            Reader::open(directory, id.as_str(), from_end, query.since)
+            let mut reader = Reader::open(directory, id.as_str(), from_end, query.since)?;
+            reader.skipper = skipper;
+            Ok(reader)
         });
         let state = StreamState {
             reader: Some(opened.await?),

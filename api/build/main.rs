@@ -32,7 +32,7 @@ const REDACTED: [&str; 14] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 33] = [
+const FILES: [&str; 34] = [
     "access",
     "addresses",
     "alerts",
@@ -48,6 +48,7 @@ const FILES: [&str; 33] = [
     "dispatcher",
     "errors",
     "events",
+    "history",
     "host_paths",
     "images",
     "local",

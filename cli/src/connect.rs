@@ -27,11 +27,11 @@ use shoal_api::{
         backups_client::BackupsClient, bootstrap_client::BootstrapClient, ca_client::CaClient,
         cluster_backups_client::ClusterBackupsClient, containers_client::ContainersClient,
         control_client::ControlClient, dashboard_client::DashboardClient, exec_client::ExecClient,
-        floating_addresses_client::FloatingAddressesClient, images_client::ImagesClient,
-        local_client::LocalClient, logs_client::LogsClient, mirrors_client::MirrorsClient,
-        payloads_client::PayloadsClient, problems_client::ProblemsClient, routing_client::RoutingClient,
-        usage_client::UsageClient, users_client::UsersClient, volumes_client::VolumesClient,
-        watch_client::WatchClient,
+        floating_addresses_client::FloatingAddressesClient, history_client::HistoryClient,
+        images_client::ImagesClient, local_client::LocalClient, logs_client::LogsClient,
+        mirrors_client::MirrorsClient, payloads_client::PayloadsClient, problems_client::ProblemsClient,
+        routing_client::RoutingClient, usage_client::UsageClient, users_client::UsersClient,
+        volumes_client::VolumesClient, watch_client::WatchClient,
     },
 };
 use slow_notice::SlowNotice;
@@ -391,6 +391,10 @@ impl Connection {
 
     pub(crate) fn dashboard(&self) -> DashboardClient<ClientChannel> {
         DashboardClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn history(&self) -> HistoryClient<ClientChannel> {
+        HistoryClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn usage(&self) -> UsageClient<ClientChannel> {

@@ -15,4 +15,4 @@ pub mod store;
 
 pub use plan::reaper::ORPHAN_AFTER;
 pub use report::error_chain::error_chain;
-pub use report::log_pattern::{PatternError, log_pattern};
+pub use report::log_pattern::{MAX_LOG_CONTEXT, PatternError, log_pattern};

@@ -23,6 +23,7 @@ mod floating;
 pub mod id;
 pub mod kept_files;
 pub mod key;
+mod maintenance;
 pub mod meta;
 mod mirror;
 pub mod network;
@@ -82,6 +83,7 @@ pub use id::{
     StackId, TaskId,
 };
 pub use key::{PublicKey, PublicKeyError};
+pub use maintenance::{MAX_PAGE_BYTES, Maintenance};
 pub use meta::{Labels, Meta, Version};
 pub use mirror::{CopyReport, CopyState, Generation, Handover, Mirror, MirrorCopy, MirrorPhase};
 pub use network::{

@@ -10,3 +10,4 @@ pub(crate) mod limits;
 pub mod log_attributes;
 pub(crate) mod log_pattern;
 pub mod problems;
+pub mod verdict;

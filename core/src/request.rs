@@ -22,6 +22,7 @@ mod hook;
 mod implicit;
 mod lifecycle;
 pub mod limits;
+mod maintenance;
 mod manager;
 mod mirror;
 mod network;

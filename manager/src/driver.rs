@@ -13,7 +13,6 @@ mod lag;
 mod metrics;
 mod probes;
 pub(crate) mod proxy_reports;
-mod removed_tasks;
 mod sessions;
 #[cfg(test)]
 mod tests;

@@ -17,6 +17,7 @@ mod joining;
 pub mod leader;
 pub mod manager;
 mod node_events;
+mod node_history;
 pub mod recover;
 pub mod resolver;
 pub mod restore;

@@ -13,6 +13,7 @@ pub(crate) mod containers;
 pub mod control;
 pub mod dispatcher;
 mod events;
+pub(crate) mod history;
 pub(crate) mod host_paths;
 pub(crate) mod images;
 pub mod members;

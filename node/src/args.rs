@@ -161,6 +161,9 @@ pub struct NodeArgs {
     #[command(flatten)]
     pub images: ImageArgs,
 
+    #[command(flatten)]
+    pub logs: LogArgs,
+
     /// The settings that were set by environment variable rather than by flag.
     #[arg(skip)]
     pub ambient: FromEnv,
@@ -227,6 +230,22 @@ pub struct ImageArgs {
         value_name = "SECONDS"
     )]
     pub min_age: Option<u64>,
+}
+
+/// The retention of containers' logs.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct LogArgs {
+    /// Keep the logs of containers for this many days [default: 7]
+    #[arg(long = "keep-logs-days", env = "SHOAL_KEEP_LOGS_DAYS", value_name = "DAYS")]
+    pub days: Option<u16>,
+
+    /// Share of the disk that the logs of containers may take [default: 5]
+    #[arg(
+        long = "keep-logs-percent",
+        env = "SHOAL_KEEP_LOGS_PERCENT",
+        value_name = "PERCENT"
+    )]
+    pub percent: Option<u8>,
 }
 
 /// Records which settings came from the environment. `--dev` ignores these, because the environment may be

@@ -4,7 +4,7 @@
 //! Everything is validated before any socket is bound, and loading has no side effects. Errors name the
 //! setting and the expected value.
 
-use crate::args::{ImageArgs, NodeArgs};
+use crate::args::{ImageArgs, LogArgs, NodeArgs};
 use crate::programs::{ProgramError, ProgramOverrides, Programs};
 use serde::Deserialize;
 use shoal_agent_runtime::CDI_DIRS;
@@ -14,7 +14,7 @@ use shoal_core::request::validate::{self, MAX_DEVICES, MAX_GENERIC_KINDS, is_gen
 use shoal_images::image::{CERTS_DIRS, Proxies, RegistrySettingError, RegistrySettings};
 use shoal_manager::RequestedPools;
 use shoal_overlay_net::desired::Protocol;
-use shoal_worker::ImageLimits;
+use shoal_worker::{ImageLimits, LogRetention};
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -84,6 +84,8 @@ pub struct NodeConfig {
     pub pools: RequestedPools,
     /// Thresholds for image garbage collection.
     pub images: ImageLimits,
+    /// The retention of containers' logs.
+    pub logs: LogRetention,
 }
 
 /// An invalid or unreadable setting.
@@ -158,6 +160,8 @@ struct SettingsFile {
     image_gc_high_threshold: Option<u8>,
     image_gc_low_threshold: Option<u8>,
     image_gc_min_age: Option<u64>,
+    keep_logs_days: Option<u16>,
+    keep_logs_percent: Option<u8>,
 }
 
 impl NodeConfig {
@@ -178,6 +182,7 @@ impl NodeConfig {
         let dev = args.dev.or(file.dev).unwrap_or(false);
         let docker_api = DockerApi::from_settings(&args, &file);
         let images = image_limits(args.images, &file)?;
+        let logs = log_retention(args.logs, &file)?;
         let suffix = if dev { "shoal-dev" } else { "shoal" };
         let registries = registry_settings(
             &flags_or_file(args.registries.insecure, file.insecure_registries),
@@ -240,6 +245,7 @@ impl NodeConfig {
                 .collect::<Result<_, _>>()?,
             pools: parse_pools(&default_addr_pools, mask_length, v6.as_deref())?,
             images,
+            logs,
         };
         config.validate()?;
         Ok(config)
@@ -438,6 +444,28 @@ fn image_limits(args: ImageArgs, file: &SettingsFile) -> Result<ImageLimits, Con
         high,
         low,
         min_age: min_age.map_or(default.min_age, Duration::from_secs),
+    })
+}
+
+fn log_retention(args: LogArgs, file: &SettingsFile) -> Result<LogRetention, ConfigError> {
+    let (default, days) = (LogRetention::default(), args.days.or(file.keep_logs_days));
+    let max_percent = args
+        .percent
+        .or(file.keep_logs_percent)
+        .unwrap_or(default.max_percent);
+    if !(1..=50).contains(&max_percent) {
+        return Err(invalid_value(
+            "keep-logs-percent",
+            "a percentage from 1 to 50",
+            max_percent,
+        ));
+    }
+    if days == Some(0) {
+        return Err(invalid_value("keep-logs-days", "at least 1", 0));
+    }
+    Ok(LogRetention {
+        max_age: days.map_or(default.max_age, |days| Duration::from_hours(u64::from(days) * 24)),
+        max_percent,
     })
 }
 

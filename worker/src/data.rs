@@ -1,5 +1,6 @@
 //! The node's data: its volumes, folders and mirrors, their writers, and the health of their disk.
 
+pub(crate) mod disk_filler;
 pub(crate) mod disk_health;
 pub(crate) mod host_paths;
 pub(crate) mod ledger;

@@ -7,6 +7,7 @@
 mod clock;
 pub mod crash;
 mod data;
+mod history;
 mod images;
 pub mod local;
 pub mod network;
@@ -17,6 +18,7 @@ mod testing;
 mod worker;
 
 pub use data::mirrors::stop_mirrors;
+pub use history::LogRetention;
 pub use images::image_gc::ImageLimits;
 pub use images::image_server::ImageServer;
 pub use session::Contact;

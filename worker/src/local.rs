@@ -15,6 +15,7 @@ mod disk_usage;
 pub mod events;
 mod files;
 mod forward;
+mod history;
 mod images;
 mod info;
 mod load;
@@ -147,6 +148,20 @@ impl Local for LocalService {
             host,
             ..latest.unwrap_or_default()
         }))
+    }
+
+    async fn node_history(
+        &self,
+        request: Request<v1::NodeHistoryRequest>,
+    ) -> RpcResult<v1::NodeHistoryResponse> {
+        self.read_history(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn closed_stacks(
+        &self,
+        _: Request<v1::ClosedStacksRequest>,
+    ) -> RpcResult<v1::ClosedStacksResponse> {
+        self.read_closed_stacks().await.map(Response::new)
     }
 
     async fn node_usage_history(

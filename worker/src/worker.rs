@@ -71,6 +71,7 @@ pub struct WorkerConfig {
     pub http_program: PathBuf,
     /// Thresholds for image garbage collection.
     pub images: ImageLimits,
+    pub logs: crate::LogRetention,
     /// Direct connections to other nodes. Without them, all images pass through a manager.
     pub peers: Option<Peers>,
     pub events: NodeEvents,
@@ -96,6 +97,8 @@ pub enum WorkerError {
     Volumes(#[from] VolumeError),
     #[error("reading the host path records")]
     HostPaths(#[source] std::io::Error),
+    #[error("starting the thread for the services' history")]
+    History(#[source] std::io::Error),
     #[error("the worker is stopping")]
     Stopped,
 }
@@ -172,7 +175,7 @@ impl Worker {
         let network = Arc::new(open_network(&config, &stored, &found, &node_runtime).await?);
         description.send_modify(|described| described.encryption = encryption(&network.status().borrow()));
         crash::reached("worker.open.3-network-open");
-        let (board, clients) = (open_board(&config), Arc::new(AttachedClients::default()));
+        let (board, clients) = (open_board(&config)?, Arc::new(AttachedClients::default()));
         let pauses = paused(&runtime, &found);
         let (disk_problem, maintenance) = storage.maintain(&runtime, &board, &stored, config.images);
         let disk_state = (disk_problem.clone(), maintenance);
@@ -197,6 +200,9 @@ impl Worker {
         let (usage, sampling) =
             crate::local::usage::spawn(&runtime, &board, &proxy_metrics, network.routed_services());
         let probing = crate::data::disk_health::monitor(config.facts.state_dir.clone(), description.clone());
+        let blaming =
+            crate::data::disk_filler::monitor(runtime.clone(), Arc::clone(&board), description.clone());
+        let probing = async move { tokio::join!(probing, blaming).0 };
         let view = WorkerView {
             board: Arc::clone(&board),
             clients,
@@ -305,9 +311,13 @@ impl Worker {
     }
 }
 
-fn open_board(config: &WorkerConfig) -> Arc<Board> {
+fn open_board(config: &WorkerConfig) -> Result<Arc<Board>, WorkerError> {
     config.events.set_node(&config.node);
-    Arc::new(Board::new(config.events.clone()))
+    let history = crate::history::ServiceHistory::open(&config.facts.state_dir, config.logs);
+    Ok(Arc::new(Board::new(
+        config.events.clone(),
+        history.map_err(WorkerError::History)?,
+    )))
 }
 
 /// Returns the local service for the calls that managers forward.
@@ -345,6 +355,7 @@ fn node_runtime(
         PayloadCache::new(Arc::clone(dial)),
         DockerSocket::new(&config.facts.run_dir),
         storage.clone(),
+        config.logs,
     )
 }
 
@@ -454,6 +465,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         data: on_disk.data,
         released_data: on_disk.released,
         conditions: [].into(),
+        filling_service: None,
         encryption: None,
         paths: BTreeMap::new(),
         host_paths: BTreeMap::new(),

@@ -36,6 +36,16 @@ pub fn file(log_dir: &Path, id: &str, generation: u32) -> PathBuf {
     }
 }
 
+/// An empty file in a log's directory. Its modification time is that of the newest file that a rotation has deleted.
+pub const DELETED_MARKER: &str = "deleted";
+
+/// Deletes the oldest file of a log, and notes in `DELETED_MARKER` up to which time lines are missing.
+pub fn delete_oldest(log_dir: &Path, oldest: &Path) -> std::io::Result<()> {
+    let last_write = oldest.metadata()?.modified()?;
+    std::fs::remove_file(oldest)?;
+    std::fs::File::create(log_dir.join(DELETED_MARKER))?.set_modified(last_write)
+}
+
 /// The prefix of every record.
 const RECORD_PREFIX: &[u8] = b"{\"log\":\"";
 

@@ -111,7 +111,7 @@ impl Log {
     fn rotate(&mut self) {
         let name = |generation| log::file(&self.directory, &self.id, generation);
         let oldest = self.max_files - 1;
-        let _may_not_exist = fs::remove_file(name(oldest));
+        let _may_not_exist = log::delete_oldest(&self.directory, &name(oldest));
         for generation in (0..oldest).rev() {
             let _may_not_exist = fs::rename(name(generation), name(generation + 1));
         }
@@ -148,7 +148,8 @@ mod tests {
             std::fs::read_to_string(directory.path().join("c-json.log")).unwrap(),
             "22222\n"
         );
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
+        assert!(!directory.path().join("c-json.log.1").exists());
+        assert!(directory.path().join(shoal_run_dir::log::DELETED_MARKER).exists());
     }
 
     #[test]

@@ -19,6 +19,8 @@ const MAX_TAIL_BYTES: usize = 16 << 20;
 pub struct LogFilter {
     /// A pattern that must match somewhere in the line.
     pub pattern: Option<Regex>,
+    /// The number of lines before and after each match that are selected too.
+    pub context: usize,
     /// Ends the stream at the first record written after this time.
     pub until: Option<SystemTime>,
     /// Selects only this output stream.
@@ -43,6 +45,9 @@ pub(super) struct LineFilter {
     tail: Option<Tail>,
     /// Records of the unterminated line on stdout and on stderr.
     partial: [Line; 2],
+    /// The latest lines that were not selected, and the number of lines that the latest match still selects.
+    before: VecDeque<Line>,
+    after: usize,
     /// Whether a record later than `until` has been seen.
     is_done: bool,
 }
@@ -112,9 +117,23 @@ impl LineFilter {
     }
 
     fn push_line(&mut self, line: Line, out: &mut impl Extend<LogRecord>) {
-        if !self.matches(&line) {
-            return;
+        if self.matches(&line) {
+            self.after = self.filter.context;
+            for earlier in std::mem::take(&mut self.before) {
+                self.select(earlier, out);
+            }
+            self.select(line, out);
+        } else if self.after > 0 {
+            self.after -= 1;
+            self.select(line, out);
+        } else {
+            self.before.push_back(line);
+            self.before
+                .drain(..self.before.len().saturating_sub(self.filter.context));
         }
+    }
+
+    fn select(&mut self, line: Line, out: &mut impl Extend<LogRecord>) {
         match &mut self.tail {
             None => out.extend(line),
             Some(tail) => tail.push(line),

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use super::files::{LogFiles, OpenLogFile};
+use super::skip::Skipper;
 use super::{LogError, LogRecord, record, tail};
 
 /// Maximum directory listings while waiting for two identical ones in a row. A rotation is only a few
@@ -37,6 +38,8 @@ pub(super) struct Reader {
     offset: u64,
     /// Whether the cursor is inside a line that is too long to be a record.
     skipping: bool,
+    /// Set for a search that can leave chunks without a match unparsed.
+    pub(super) skipper: Option<Skipper>,
 }
 
 enum NextFile {
@@ -69,6 +72,7 @@ impl Reader {
             current,
             offset,
             skipping: false,
+            skipper: None,
         })
     }
 
@@ -136,7 +140,12 @@ impl Reader {
             return Some(Vec::new());
         };
         self.offset += end as u64 + 1;
-        let mut lines = bytes[..end].split(|byte| *byte == b'\n');
+        let chunk = &bytes[..end];
+        let margins = self.skipper.as_ref().and_then(|skipper| skipper.margins(chunk));
+        let parts = margins.map_or_else(|| vec![chunk], Vec::from);
+        let mut lines = parts
+            .into_iter()
+            .flat_map(|part| part.split(|byte| *byte == b'\n'));
         if std::mem::take(&mut self.skipping) {
             lines.next();
         }

@@ -92,6 +92,8 @@ pub struct Status {
     pub responses: BTreeMap<ServiceId, (u64, u64)>,
     /// The number of requests in flight.
     pub open_requests: u64,
+    /// The stacks in maintenance, each with the time at which that was set.
+    pub closed: BTreeMap<String, shoal_core::model::WallTime>,
 }
 
 /// The responses of the canaries on one port of a service during one update.

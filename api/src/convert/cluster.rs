@@ -15,7 +15,17 @@ wire_struct!(infallible Meta <=> v1::Meta {
     updated_at,
 });
 
-same_variants!(AlertFormat, v1::AlertFormat, Json, Slack, Ntfy, Mail, Heartbeat);
+same_variants!(
+    AlertFormat,
+    v1::AlertFormat,
+    Json,
+    Slack,
+    Ntfy,
+    Mail,
+    Heartbeat,
+    Discord,
+    Teams
+);
 
 wire_struct!(AlertSpec <=> v1::AlertSpec {
     url,

@@ -58,6 +58,7 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
     data,
     released_data,
     conditions,
+    filling_service,
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,

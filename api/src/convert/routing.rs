@@ -5,11 +5,11 @@ use crate::v1;
 use shoal_core::{
     model::{
         AcmeAccount, AcmeOrder, CanarySpec, CanaryStatus, FloatingAddress, FloatingSpec, HostCertificate,
-        HttpRoute, IssuedCertificate, NetworkProbe, PathMatch, RouteOptions, RouteProtocol, RoutingOptions,
-        RoutingSettings, RoutingSpec,
+        HttpRoute, IssuedCertificate, Maintenance, NetworkProbe, PathMatch, RouteOptions, RouteProtocol,
+        RoutingOptions, RoutingSettings, RoutingSpec,
     },
     plan::dispatcher::TableCanary,
-    routing::routes::MovedPort,
+    routing::routes::{ClosedStack, MovedPort},
 };
 
 same_variants!(RouteProtocol, v1::RouteProtocol, Http1, H2c, Https);
@@ -114,6 +114,7 @@ wire_struct!(RouteOptions <=> v1::RouteOptions {
     rate_interval <=> rate_interval_ns,
     rate_burst,
     max_body,
+    error_page,
 });
 
 wire_struct!(RoutingOptions <=> v1::RoutingOptions {
@@ -126,6 +127,18 @@ wire_struct!(RoutingOptions <=> v1::RoutingOptions {
     dns_key,
     dns_hook,
     dns_delay <=> dns_delay_ns,
+});
+
+wire_struct!(Maintenance <=> v1::Maintenance {
+    since,
+    retry_after <=> retry_after_ns,
+    allow,
+    page,
+});
+
+wire_struct!(ClosedStack <=> v1::ClosedStack {
+    maintenance,
+    services,
 });
 
 wire_struct!(MovedPort <=> v1::MovedPort {

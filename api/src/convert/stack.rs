@@ -21,6 +21,8 @@ wire_struct!(Stack <=> v1::Stack {
     revision,
     history,
     deployed,
+    maintenance,
+    deployed_at,
 });
 
 wire_struct!(StackRevision <=> v1::StackRevision {

@@ -107,6 +107,7 @@ wire_struct!(TaskStatus <=> v1::TaskStatus {
     wall,
     started,
     reason with UnknownIsNone,
+    oom_kills,
 });
 
 wire_struct!(Wait <=> v1::Wait {

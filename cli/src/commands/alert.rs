@@ -52,6 +52,8 @@ pub(crate) struct AddArgs {
 enum WebhookFormat {
     Json,
     Slack,
+    Discord,
+    Teams,
     Ntfy,
 }
 
@@ -126,6 +128,8 @@ impl AddArgs {
                 _ if self.mail_from.is_some() => AlertFormat::Mail,
                 WebhookFormat::Json => AlertFormat::Json,
                 WebhookFormat::Slack => AlertFormat::Slack,
+                WebhookFormat::Discord => AlertFormat::Discord,
+                WebhookFormat::Teams => AlertFormat::Teams,
                 WebhookFormat::Ntfy => AlertFormat::Ntfy,
             },
             mail_from: self.mail_from.clone().unwrap_or_default(),

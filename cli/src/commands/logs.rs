@@ -46,6 +46,10 @@ pub(crate) struct LogOptions {
     /// Only show lines that match a regular expression; --tail counts matching lines
     #[arg(long, value_name = "REGEX", value_parser = parse_pattern)]
     grep: Option<String>,
+    /// Number of lines to show before and after each match
+    #[arg(short = 'C', long, value_name = "LINES", requires = "grep")]
+    #[arg(value_parser = clap::value_parser!(u32).range(..=i64::from(shoal_core::MAX_LOG_CONTEXT)))]
+    around: Option<u32>,
     /// Show the container's labels before each line
     #[arg(long)]
     details: bool,
@@ -129,6 +133,7 @@ impl LogOptions {
                 stderr: self.stderr,
                 grep: self.grep.clone(),
                 details: self.details,
+                context: self.around.unwrap_or_default(),
             }),
         }
     }

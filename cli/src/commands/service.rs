@@ -15,6 +15,7 @@ mod rm;
 mod rollback;
 mod run;
 mod scale;
+mod timeline;
 mod update;
 mod why;
 

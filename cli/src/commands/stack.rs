@@ -1,6 +1,7 @@
 //! `shoal stack …`, and `shoal up`, `down` and `compose`, which find their stack in the current folder.
 
 mod build;
+mod commit;
 pub(crate) mod compose;
 mod config;
 mod conventions;
@@ -11,6 +12,7 @@ mod history;
 mod import;
 pub(super) mod inactive;
 mod ls;
+mod maintenance;
 mod pause;
 mod project;
 mod ps;
@@ -56,6 +58,9 @@ pub(crate) enum StackCommand {
     Pause(pause::PauseArgs),
     /// Resume the paused rolling updates of a stack
     Resume(pause::ResumeArgs),
+    /// Make the routes of a stack answer 503, or serve them again
+    #[command(subcommand)]
+    Maintenance(maintenance::MaintenanceCommand),
     /// Remove one or more stacks
     #[command(visible_aliases = ["remove", "down"], after_help = examples::STACK_RM)]
     Rm(rm::RmArgs),
@@ -74,6 +79,7 @@ pub(crate) async fn run(client: &Client, command: StackCommand) -> Result<()> {
         StackCommand::Rollback(args) => rollback::run(client, args).await,
         StackCommand::Pause(args) => pause::pause(client, args).await,
         StackCommand::Resume(args) => pause::resume(client, args).await,
+        StackCommand::Maintenance(command) => maintenance::run(client, command).await,
         StackCommand::Rm(args) => rm::run(client, args).await,
     }
 }

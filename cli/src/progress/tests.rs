@@ -114,6 +114,7 @@ impl World {
                 at: Timestamp::ZERO,
                 wall: WallTime(0),
                 reason: None,
+                oom_kills: 0,
             },
             not_before: None,
             network_container: None,

@@ -38,6 +38,10 @@ pub(crate) fn listing(mut response: v1::ListRoutesResponse, now: WallTime) -> Re
         ];
         let (target, tasks) = match summary.service.is_empty() {
             true => ("dashboard".to_owned(), String::new()),
+            false if summary.in_maintenance => (
+                "maintenance".to_owned(),
+                format!("{}/{}", summary.running_tasks, summary.desired_tasks),
+            ),
             false => (
                 route
                     .redirect

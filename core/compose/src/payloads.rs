@@ -114,8 +114,8 @@ impl<'a> Payloads<'a> {
             .values()
             .flat_map(|service| &service.routing.routes);
         let of_routes = routes
-            .flat_map(|route| route.secrets())
-            .map(|name| (PayloadKind::Secret, name.clone()));
+            .flat_map(|route| route.payloads())
+            .map(|(kind, name)| (kind, name.clone()));
         let used: BTreeSet<(PayloadKind, String)> = uses
             .map(|payload| (payload.kind, payload.source.clone()))
             .chain(of_routes)

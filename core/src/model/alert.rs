@@ -30,6 +30,8 @@ pub enum AlertFormat {
     Mail,
     /// No alerts, but a regular request whose absence shows that the cluster is dead.
     Heartbeat,
+    Discord,
+    Teams,
 }
 
 impl AlertFormat {
@@ -40,6 +42,8 @@ impl AlertFormat {
             Self::Ntfy => "ntfy",
             Self::Mail => "mail",
             Self::Heartbeat => "heartbeat",
+            Self::Discord => "discord",
+            Self::Teams => "teams",
         }
     }
 }

@@ -125,7 +125,7 @@ impl Calendar {
 }
 
 /// Formats a time as in RFC 3339, in UTC.
-pub(crate) fn format_utc(time: WallTime) -> String {
+pub fn format_utc(time: WallTime) -> String {
     whole_seconds(time)
         .map(|time| time.to_string())
         .unwrap_or_default()

@@ -152,6 +152,9 @@ pub struct NodeDescription {
     pub released_data: BTreeSet<DataId>,
     #[serde(default)]
     pub conditions: BTreeSet<NodeCondition>,
+    /// While the disk is full, the service that has written much of it.
+    #[serde(default)]
+    pub filling_service: Option<super::ServiceId>,
 }
 
 /// A fault on the data path from one node to another.

@@ -1,7 +1,8 @@
 //! HTTP routes, the cluster's routing settings, and canaries.
 
 use super::{
-    ANY_HOST, PathMatch, PortSource, Revision, RouteOptions, RoutingOptions, Service, Slot, Timestamp,
+    ANY_HOST, PathMatch, PayloadKind, PortSource, Revision, RouteOptions, RoutingOptions, Service, Slot,
+    Timestamp,
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -170,6 +171,17 @@ impl HttpRoute {
     /// Returns the names of the secrets that the route needs.
     pub fn secrets(&self) -> impl Iterator<Item = &String> {
         self.tls.secret().into_iter().chain(&self.basic_auth)
+    }
+
+    /// Returns the secrets and configs that the route needs.
+    pub fn payloads(&self) -> impl Iterator<Item = (PayloadKind, &String)> {
+        let secrets = self.secrets().map(|name| (PayloadKind::Secret, name));
+        secrets.chain(
+            self.options
+                .error_page
+                .iter()
+                .map(|name| (PayloadKind::Config, name)),
+        )
     }
 
     pub fn has_basic_auth(&self) -> bool {

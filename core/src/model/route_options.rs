@@ -1,4 +1,4 @@
-//! The options of routes and the settings for them that entry format 18 has added.
+//! The options of routes and the settings for them that entry format 18 and later ones have added.
 
 use super::{Bytes, HttpRoute};
 use ipnet::IpNet;
@@ -23,6 +23,8 @@ pub struct RouteOptions {
     /// The number of requests that a client may send at once.
     pub rate_burst: Option<u32>,
     pub max_body: Option<Bytes>,
+    /// The name of a config with the HTML for the failures that the proxy answers itself.
+    pub error_page: Option<String>,
 }
 
 /// How a route's path is compared with a request's. A later variant matches fewer paths.

@@ -4,8 +4,8 @@
 //! manual scaling.
 
 use super::{
-    Meta, NetworkSpec, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceId, ServiceSpec,
-    StackBackups, StackId, WallTime,
+    Maintenance, Meta, NetworkSpec, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceId,
+    ServiceSpec, StackBackups, StackId, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -29,6 +29,18 @@ pub struct Stack {
     /// The revision with which the current deploy left each of its services. Empty if an older entry format stored it.
     #[serde(default)]
     pub deployed: BTreeMap<ServiceId, u64>,
+    #[serde(default)]
+    pub maintenance: Option<Maintenance>,
+    /// The time of the current deploy, if the stack has changed since. Read it with [`Self::deploy_time`].
+    #[serde(default)]
+    pub deployed_at: Option<WallTime>,
+}
+
+impl Stack {
+    /// Returns the time of the current deploy.
+    pub fn deploy_time(&self) -> WallTime {
+        self.deployed_at.unwrap_or(self.meta.updated_at)
+    }
 }
 
 /// One deploy of a stack, kept so that a rollback can repeat it.

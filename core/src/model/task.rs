@@ -185,6 +185,9 @@ pub struct TaskStatus {
     /// Read it with [`Self::reason`], since older workers and entry formats omit it.
     #[serde(default)]
     pub reason: Option<TaskReason>,
+    /// The number of processes of this attempt that the kernel has killed for memory while it ran.
+    #[serde(default)]
+    pub oom_kills: u32,
 }
 
 impl TaskStatus {

@@ -123,6 +123,8 @@ impl History {
 /// Returns whether the task should leave its node, because that is avoided and a healthy one meets its constraints.
 pub(crate) fn evicts(view: &StoreView, node: &Node, task: &Task) -> bool {
     node.status.avoided
+        // It would fill the next disk too, and free this one before anybody is alerted.
+        && node.description.as_ref().is_none_or(|own| own.filling_service.as_ref() != Some(&task.service))
         && is_stateless(view, task)
         // Services that must be near the task may have data on this node.
         && view.service(&task.service).is_some_and(|it| !has_tied_data(view, it))

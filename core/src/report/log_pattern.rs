@@ -7,6 +7,8 @@ use regex::bytes::{Regex, RegexBuilder};
 
 /// Maximum pattern length in bytes; far above normal use.
 const MAX_PATTERN_BYTES: usize = 4096;
+/// Maximum number of lines of context on each side of a match.
+pub const MAX_LOG_CONTEXT: u32 = 100;
 /// Memory limit of a compiled pattern, the `regex` crate's default. Each task's log reader compiles its own.
 const MAX_COMPILED_BYTES: usize = 10 << 20;
 

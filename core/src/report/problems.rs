@@ -14,7 +14,9 @@ pub use redaction::redact;
 pub use services::of_service;
 
 use crate::{
-    model::{HostCertificate, NodeId, Timestamp, UserRights, WallTime, reason_texts},
+    model::{
+        HostCertificate, NodeId, Stack, Timestamp, UserRights, WallTime, calendar::format_utc, reason_texts,
+    },
     routing::routes,
     store::{Object, StoreView, user_scope},
 };
@@ -41,6 +43,7 @@ pub enum Subject {
     Node(String),
     Address(String),
     Volume(String),
+    Stack(String),
     Service(String),
     Route(String),
     User(String),
@@ -81,6 +84,7 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
             "see `shoal address ls` and `shoal node ls`",
         ));
     }
+    problems.extend(view.stacks().filter_map(|stack| of_maintenance(stack, seen.wall)));
     problems.extend(data::all(view));
     problems.extend(mirrors::all(view));
     problems.extend(credentials::all(view, seen));
@@ -100,6 +104,23 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
     // Several reports of a node can have one cause.
     problems.dedup();
     problems
+}
+
+/// Reports a maintenance that lasts longer than visitors were told.
+fn of_maintenance(stack: &Stack, now: WallTime) -> Option<Problem> {
+    let (name, maintenance) = (&stack.spec.name, stack.maintenance.as_ref()?);
+    (now.since(maintenance.since) > maintenance.retry_after).then(|| {
+        Subject::Stack(name.clone()).has(
+            "maintenance-overdue",
+            format!(
+                "its routes have answered 503 since {}",
+                format_utc(maintenance.since)
+            ),
+            format!(
+                "run `shoal stack maintenance off {name}`, or turn it on again with a longer --retry-after"
+            ),
+        )
+    })
 }
 
 /// Returns the problems of the proxies, and of the services that they cannot reach.
@@ -152,6 +173,7 @@ pub fn retain_visible(problems: &mut Vec<Problem>, view: &StoreView, user: &str,
     let own_routes = routes::all(view).filter(|(service, _)| has_service(&service.spec.name));
     let hosts = BTreeSet::from_iter(own_routes.map(|(_, route)| &route.host));
     problems.retain(|problem| match &problem.subject {
+        Subject::Stack(name) => rights.views_everything() || rights.has_stack(name),
         Subject::Service(name) => has_service(name),
         Subject::Volume(name) => has_volume(name),
         Subject::Route(host) => hosts.contains(host),
@@ -181,6 +203,7 @@ impl Subject {
             Self::Node(name) => ("node", name),
             Self::Address(name) => ("address", name),
             Self::Volume(name) => ("volume", name),
+            Self::Stack(name) => ("stack", name),
             Self::Service(name) => ("service", name),
             Self::Route(name) => ("route", name),
             Self::User(name) => ("user", name),

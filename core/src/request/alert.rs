@@ -42,6 +42,15 @@ impl AlertChange {
             Self::Add(_) if view.version() < format::HEALTH => {
                 return Err(upgrade::unsupported(view.version(), "alerts"));
             }
+            Self::Add(AlertSpec {
+                format: kind @ (AlertFormat::Discord | AlertFormat::Teams),
+                ..
+            }) if view.version() < format::ON_CALL => {
+                return Err(upgrade::unsupported(
+                    view.version(),
+                    &format!("the format {}", kind.name()),
+                ));
+            }
             Self::Add(_) if exists => (RejectionCode::Conflict, format!("alert {name:?} already exists")),
             Self::Add(_) if names.len() >= MAX_RECEIVERS => (
                 RejectionCode::TooLarge,
@@ -103,11 +112,41 @@ fn check_spec(name: &str, spec: &AlertSpec) -> Result<(), String> {
         spec.url.0.split_once("://").unwrap_or_default().0,
         spec.mail_to.len(),
     ) {
-        (AlertFormat::Mail, "smtp" | "smtps", 1..=MAX_RECIPIENTS) => Ok(()),
+        (AlertFormat::Mail, "smtp" | "smtps", 1..=MAX_RECIPIENTS) => check_login(&spec.url.0),
         (AlertFormat::Mail, ..) => Err(format!(
             "mail needs an smtp:// or smtps:// URL, and 1 to {MAX_RECIPIENTS} recipients"
         )),
         (_, "http" | "https", 0) => Ok(()),
         _ => Err("expected an http:// or https:// URL; for mail, use --mail-from and --mail-to".to_owned()),
+    }
+}
+
+/// Rejects a mail server's URL whose login has a character that ends the host, so that a part of it would be taken for the host.
+fn check_login(url: &str) -> Result<(), String> {
+    let login = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+    match login.and_then(|(login, _)| login.chars().find(|letter| "/?#".contains(*letter))) {
+        Some(letter) => Err(format!(
+            "the user or password in the URL contains '{letter}': write it as %{:X}",
+            u32::from(letter)
+        )),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_login;
+
+    #[test]
+    fn a_password_that_would_end_the_host_is_named_as_the_cause() {
+        assert_eq!(
+            check_login("smtps://me@example.com:a%2Fb@mail.test/client.test"),
+            Ok(())
+        );
+        let error = check_login("smtps://AKIA:12/secret@mail.test").unwrap_err();
+        assert!(
+            error.ends_with("'/': write it as %2F") && !error.contains("secret"),
+            "{error}"
+        );
     }
 }

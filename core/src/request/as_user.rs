@@ -104,6 +104,7 @@ fn check_target(view: &StoreView, rights: &UserRights, request: &Request) -> Pla
         }
         Request::RollbackStack { reference, .. }
         | Request::RemoveStack { reference }
+        | Request::ChangeRouting(RoutingChange::Maintain { reference, .. })
         | Request::PauseUpdate {
             target: UpdateTarget::Stack(reference),
             ..

@@ -82,10 +82,10 @@ pub(super) fn remove(tx: &mut Transaction<'_>, kind: PayloadKind, reference: &st
     let payload = resolve::payload(tx.base(), kind, reference)?;
     let mut users = users(tx.base(), payload);
     let in_routes = |service: &&Arc<Service>| {
-        let mut secrets = routes::of_service(service)
+        let mut used = routes::of_service(service)
             .iter()
-            .flat_map(|route| route.secrets());
-        kind == PayloadKind::Secret && secrets.any(|name| *name == payload.spec.name)
+            .flat_map(|route| route.payloads());
+        used.any(|used| used == (kind, &payload.spec.name))
     };
     if users.is_empty() {
         users.extend(tx.base().routed_services().filter(in_routes).cloned());
@@ -189,9 +189,8 @@ pub(super) fn users(view: &StoreView, payload: &Payload) -> Vec<Arc<Service>> {
 pub(super) fn in_use(view: &StoreView) -> BTreeSet<PayloadId> {
     let staying = view.services().filter(|service| service.removal.is_none());
     let keys = staying.flat_map(|service| &service.payloads);
-    let names = routes::all(view).flat_map(|(_, route)| route.secrets());
-    let of_routes =
-        names.filter_map(|name| Some(view.payload_by_name(PayloadKind::Secret, name)?.id.clone()));
+    let names = routes::all(view).flat_map(|(_, route)| route.payloads());
+    let of_routes = names.filter_map(|(kind, name)| Some(view.payload_by_name(kind, name)?.id.clone()));
     keys.map(|key| key.payload.clone()).chain(of_routes).collect()
 }
 

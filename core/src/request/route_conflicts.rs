@@ -56,12 +56,17 @@ pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -
     }
     for service in changed {
         check_targets(after, service)?;
-        secrets.extend(routes::of_service(service).iter().flat_map(HttpRoute::secrets));
+        secrets.extend(
+            routes::of_service(service)
+                .iter()
+                .flat_map(HttpRoute::payloads)
+                .map(|(_, name)| name),
+        );
     }
     routes::all(after)
         .take_while(|_| !secrets.is_empty())
-        .filter(|(_, route)| route.secrets().any(|name| secrets.contains(name)))
-        .try_for_each(|(_, route)| check_secrets(after, route))
+        .filter(|(_, route)| route.payloads().any(|(_, name)| secrets.contains(name)))
+        .try_for_each(|(_, route)| check_secrets(after, route).and_then(|()| check_page(after, route)))
 }
 
 fn check_ports(view: &StoreView) -> PlanResult<()> {
@@ -174,6 +179,26 @@ fn check_secrets(view: &StoreView, route: &HttpRoute) -> PlanResult<()> {
     route.tls.secret().map_or(Ok(()), |name| check(name, check_pem))?;
     route.basic_auth.as_ref().map_or(Ok(()), |name| {
         check(name, |bytes| parse_htpasswd(bytes).map(drop))
+    })
+}
+
+fn check_page(view: &StoreView, route: &HttpRoute) -> PlanResult<()> {
+    let Some(name) = &route.options.error_page else {
+        return Ok(());
+    };
+    let checked =
+        match routes::content(view, crate::model::PayloadKind::Config, name).map(|content| content.bytes()) {
+            None => Err("it does not exist; create it with `shoal config create`".to_owned()),
+            Some(bytes) if bytes.len() > crate::model::MAX_PAGE_BYTES => {
+                Err("expected at most 64 KiB".to_owned())
+            }
+            Some(bytes) => decode(bytes).map(drop),
+        };
+    checked.map_err(|error| {
+        Rejection::new(
+            RejectionCode::Invalid,
+            format!("route {route}: config {name:?}: {error}"),
+        )
     })
 }
 

@@ -43,6 +43,11 @@ pub enum RoutingChange {
     RunHook(super::HookRun),
     /// Removes a hook's run by its name.
     EndHook(String),
+    /// Starts, changes or ends the maintenance of a stack.
+    Maintain {
+        reference: String,
+        maintenance: Option<crate::model::Maintenance>,
+    },
     /// Lets the update of a service continue beyond its canaries.
     Promote {
         reference: String,
@@ -90,6 +95,10 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &RoutingChange) -> PlanRe
         RoutingChange::Address { address, change } => super::floating::change(tx, *address, change)?,
         RoutingChange::RunHook(run) => super::hook::run(tx, run)?,
         RoutingChange::EndHook(name) => super::hook::end(tx, name),
+        RoutingChange::Maintain {
+            reference,
+            maintenance,
+        } => super::maintenance::set(tx, reference, maintenance.as_ref())?,
         RoutingChange::Promote { reference } => promote(tx, reference)?,
         RoutingChange::FailCanary {
             service,

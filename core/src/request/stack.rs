@@ -127,6 +127,8 @@ fn apply(
             revision: old.as_ref().map_or(0, |stack| stack.revision) + 1,
             spec: stored,
             history: history.unwrap_or_default(),
+            maintenance: old.as_ref().and_then(|stack| stack.maintenance.clone()),
+            deployed_at: None,
         });
     }
     Ok(Response::Stack {
@@ -230,6 +232,8 @@ pub(super) fn from_label(tx: &mut Transaction<'_>, name: &str, labels: &Labels) 
         revision: 1,
         history: Vec::new(),
         deployed: BTreeMap::new(),
+        maintenance: None,
+        deployed_at: None,
     };
     tx.put(stack.clone());
     Some(stack)

@@ -2,8 +2,8 @@
 
 use crate::{
     model::{
-        HttpRoute, NodeId, PayloadContent, PayloadKey, PayloadKind, Role, RouteProtocol, RouteTls,
-        RoutingSettings, SecretText, Service, constraint,
+        HttpRoute, Maintenance, NodeId, PayloadContent, PayloadKey, PayloadKind, Role, RouteProtocol,
+        RouteTls, RoutingSettings, SecretText, Service, ServiceId, constraint,
         syntax::{decode, route::HttpUrl},
     },
     store::StoreView,
@@ -32,13 +32,24 @@ pub struct ProxyConfig {
     pub thumbprint: String,
     /// The hosts with an open order, whose challenges the proxy answers. `None`, from an older manager, means all.
     pub ordering: Option<Vec<String>>,
-    /// Certificates and user lists, by [`certificate_key`] and [`secret_key`].
+    /// Certificates, user lists and pages, by [`certificate_key`], [`secret_key`], [`config_key`] and [`maintenance_key`].
     pub credentials: BTreeMap<String, SecretText>,
     /// The dashboard's host, or empty. No route matches it, even on a node that does not serve the dashboard.
     pub dashboard_host: String,
     pub serves_dashboard: bool,
     /// Set for a manager that serves the dashboard but no routes.
     pub omits_routes: bool,
+    /// The stacks in maintenance, by name.
+    pub closed: BTreeMap<String, ClosedStack>,
+    /// The routed services that a user has stopped or scaled to zero. No request waits for their tasks.
+    pub stopped: BTreeSet<ServiceId>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedStack {
+    /// Its page is among the credentials, which are sent only when they change.
+    pub maintenance: Maintenance,
+    pub services: BTreeSet<ServiceId>,
 }
 
 /// Where a task of another revision serves the routes that now lead to `port`.
@@ -116,14 +127,43 @@ impl ProxyConfig {
         self
     }
 
+    /// Records whether a user has closed the service's stack, or taken away its tasks.
+    fn add_availability(&mut self, view: &StoreView, service: &Service) {
+        let is_idle = service.spec.mode.replicas() == Some(0) && service.spec.automation.autoscale.is_none();
+        if is_idle || service.is_stopped() {
+            self.stopped.insert(service.id.clone());
+        }
+        if let Some(stack) = service.stack.as_ref().and_then(|id| view.stack(id))
+            && let Some(maintenance) = &stack.maintenance
+        {
+            let closed = self.closed.entry(stack.spec.name.clone()).or_insert_with(|| {
+                let mut maintenance = maintenance.clone();
+                let page = SecretText(std::mem::take(&mut maintenance.page));
+                self.credentials.insert(maintenance_key(&stack.spec.name), page);
+                ClosedStack {
+                    maintenance,
+                    services: BTreeSet::new(),
+                }
+            });
+            closed.services.insert(service.id.clone());
+        }
+    }
+
     fn for_routes(view: &StoreView) -> Self {
         let mut config = Self::without_credentials(view);
+        for service in view.routed_services() {
+            config.add_availability(view, service);
+        }
         for (_, route) in all(view) {
-            for name in route.secrets() {
-                let text = || secret(view, name).and_then(|content| decode(content.bytes()).ok());
+            for (kind, name) in route.payloads() {
+                let text = || content(view, kind, name).and_then(|content| decode(content.bytes()).ok());
+                let key = match kind {
+                    PayloadKind::Secret => secret_key(name),
+                    PayloadKind::Config => config_key(name),
+                };
                 config
                     .credentials
-                    .entry(secret_key(name))
+                    .entry(key)
                     .or_insert_with(|| SecretText(text().unwrap_or_default()));
             }
             let certificate = view.certificate(&route.host).filter(|_| route.uses_acme());
@@ -147,6 +187,14 @@ pub fn certificate_key(route: &HttpRoute) -> String {
 
 pub fn secret_key(name: &str) -> String {
     format!("secret {name}")
+}
+
+pub fn config_key(name: &str) -> String {
+    format!("config {name}")
+}
+
+pub fn maintenance_key(stack: &str) -> String {
+    format!("maintenance {stack}")
 }
 
 /// Returns the routes that a service serves. A service whose stack was removed has none.
@@ -223,7 +271,12 @@ pub fn lacks_auth_service(view: &StoreView, route: &HttpRoute) -> bool {
 
 /// Returns the newest content of a secret.
 pub fn secret<'a>(view: &'a StoreView, name: &str) -> Option<&'a PayloadContent> {
-    let payload = view.payload_by_name(PayloadKind::Secret, name)?;
+    content(view, PayloadKind::Secret, name)
+}
+
+/// Returns the newest content of a secret or config.
+pub(crate) fn content<'a>(view: &'a StoreView, kind: PayloadKind, name: &str) -> Option<&'a PayloadContent> {
+    let payload = view.payload_by_name(kind, name)?;
     let key = PayloadKey {
         payload: payload.id.clone(),
         number: payload.version,

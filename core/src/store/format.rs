@@ -70,3 +70,5 @@ pub(crate) const TYPED_REASONS: u32 = 19;
 pub(crate) const STOPPED_SERVICES: u32 = 19;
 /// Secrets and configs in environment variables.
 pub(crate) const PAYLOAD_VARIABLES: u32 = 19;
+/// Maintenance, error pages, alerts for Discord and Teams, kills for memory, and the service that fills a disk.
+pub(crate) const ON_CALL: u32 = 19;

@@ -348,6 +348,7 @@ mod tests {
                 wall: WallTime(0),
                 started: None,
                 reason: None,
+                oom_kills: 0,
             },
             not_before: None,
             network_container: None,

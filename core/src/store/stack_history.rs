@@ -26,7 +26,7 @@ const MAX_HISTORY_BYTES: usize = 2 << 20;
 pub fn revisions(view: &StoreView, stack: &Stack) -> Vec<StackRevision> {
     let current = StackRevision {
         number: stack.revision,
-        deployed_at: stack.meta.updated_at,
+        deployed_at: stack.deploy_time(),
         spec: stack.spec.clone(),
         payloads: payload_versions(view, &stack.spec),
         failed: has_failed(view, stack),

@@ -129,6 +129,7 @@ fn task(n: usize, flavour: usize) -> Task {
             wall: WallTime(0),
             started: None,
             reason: None,
+            oom_kills: 0,
         },
         not_before: None,
         network_container: None,
@@ -194,6 +195,8 @@ fn put(kind: usize, n: usize, flavour: usize) -> Change {
             revision: 1,
             history: Vec::new(),
             deployed: Default::default(),
+            maintenance: None,
+            deployed_at: None,
         }
         .into(),
         4 => Cluster {

@@ -614,6 +614,7 @@ pub(crate) fn task_report(task: TaskId, state: TaskState) -> TaskReport {
             wall: WallTime(0),
             started: None,
             reason: None,
+            oom_kills: 0,
         },
         wait: None,
     }

@@ -54,6 +54,7 @@ kinds! {
         CancelOperation: Request::ChangeVolumes(VolumeChange::Cancel { .. }),
         VolumeChore: Request::ChangeVolumes(VolumeChange::Track { .. } | VolumeChange::ClearStale { .. }),
         Promote: Request::ChangeRouting(RoutingChange::Promote { .. }),
+        Maintain: Request::ChangeRouting(RoutingChange::Maintain { .. }),
         FailCanary: Request::ChangeRouting(RoutingChange::FailCanary { .. }),
         Job: Request::ChangeAutomation(AutomationChange::Job { .. }),
         Rebalance: Request::ChangeAutomation(AutomationChange::Rebalance { .. }),

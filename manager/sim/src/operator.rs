@@ -67,7 +67,17 @@ impl Operator {
                 prune: rng.chance(500),
             }),
             25 => Some(Request::RemoveStack { reference }),
-            26..50 => volumes::request(view, ids, rng),
+            26..28 => Some(Request::ChangeRouting(RoutingChange::Maintain {
+                reference,
+                maintenance: stack
+                    .maintenance
+                    .is_none()
+                    .then(|| shoal_core::model::Maintenance {
+                        retry_after: std::time::Duration::from_secs(3600),
+                        ..Default::default()
+                    }),
+            })),
+            28..50 => volumes::request(view, ids, rng),
             50..80 => {
                 let automated = services
                     .iter()

@@ -91,6 +91,7 @@ impl AuditedCall {
             call: describe::sanitize(call),
             object: describe::objects(view, path, message),
             result: UNKNOWN.to_owned(),
+            commit: describe::commit(call, message).unwrap_or_default(),
             details: describe::sanitize(&describe::request(view, call, message).unwrap_or_default()),
             ..AuditRecord::default()
         };

@@ -67,6 +67,12 @@ pub(super) fn objects(view: &StoreView, path: &str, message: &[u8]) -> String {
     sanitize(&Vec::from_iter(names).join(" "))
 }
 
+/// Returns the Git commit of a deploy.
+pub(super) fn commit(call: &str, message: &[u8]) -> Option<String> {
+    let request: v1::DeployStackRequest = decode(Some(message).filter(|_| call == "Control/DeployStack")?)?;
+    Some(sanitize(&format!("{:.80}", request.commit)))
+}
+
 /// Summarises the change that a request asks for.
 pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<String> {
     let word = |is_set: bool, word: &str| is_set.then(|| word.to_owned());
@@ -83,16 +89,11 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
         "Control/ChangeServices" => {
             Some(format!("{:?}", decode::<v1::ChangeServicesRequest>(message)?.action()).to_lowercase())
         }
-        "Control/ScaleServices" => {
-            let counts = decode::<v1::ScaleServicesRequest>(message)?
-                .scales
-                .into_iter()
-                .map(|it| it.replicas.to_string());
-            Some(format!("replicas: {}", Vec::from_iter(counts).join(", ")))
-        }
+        "Control/ScaleServices" => Some(replicas(&decode(message)?)),
         "Control/DeployStack" => word(decode::<v1::DeployStackRequest>(message)?.plan, "plan only"),
         "Control/RollbackStack" => word(decode::<v1::RollbackStackRequest>(message)?.plan, "plan only"),
         "Automation/Rebalance" => word(decode::<v1::RebalanceRequest>(message)?.plan, "plan only"),
+        "Routing/SetMaintenance" => Some(maintenance(&decode(message)?)),
         "Control/PauseUpdate" => word(decode::<v1::PauseUpdateRequest>(message)?.resume, "resume"),
         "Automation/ChangeJob" => {
             Some(format!("{:?}", decode::<v1::ChangeJobRequest>(message)?.action()).to_lowercase())
@@ -231,6 +232,15 @@ pub(super) fn sanitize(text: &str) -> String {
         (all, "") => all.to_owned(),
         (start, _) => format!("{start}…"),
     }
+}
+
+fn maintenance(request: &v1::SetMaintenanceRequest) -> String {
+    request.maintenance.as_ref().map_or("off", |_| "on").to_owned()
+}
+
+fn replicas(request: &v1::ScaleServicesRequest) -> String {
+    let counts = request.scales.iter().map(|scale| scale.replicas.to_string());
+    format!("replicas: {}", Vec::from_iter(counts).join(", "))
 }
 
 fn certificate(view: &StoreView, request: &v1::IssueAdminRequest) -> Option<String> {

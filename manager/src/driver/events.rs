@@ -5,12 +5,11 @@
 
 use super::{
     history::{EventGap, EventHistory, EventPage, size_limit},
-    removed_tasks::RemovedTasks,
     wall_now,
 };
 use postcard::ser_flavors::Size;
 use shoal_core::{
-    model::{NodeId, ServiceId, Task, Timestamp, WallTime},
+    model::{NodeId, Timestamp, WallTime},
     plan::dispatcher::Position,
     report::events::audience,
     store::{Event, StoreView},
@@ -58,7 +57,6 @@ struct Inner {
     /// The hash of `view`. `published` is the time at which both were set.
     digest: [u8; 32],
     published: Instant,
-    removed_tasks: RemovedTasks,
     history: VecDeque<RetainedEvent>,
     /// The total size of `history`.
     bytes: usize,
@@ -182,7 +180,6 @@ impl EventLog {
                 view,
                 digest,
                 published: Instant::now(),
-                removed_tasks: RemovedTasks::default(),
                 history: VecDeque::new(),
                 bytes: 0,
                 floor,
@@ -204,10 +201,6 @@ impl EventLog {
         inner.view.now().after(inner.published.elapsed())
     }
 
-    pub(super) fn removed_tasks(&self, service: &ServiceId) -> Vec<Arc<Task>> {
-        self.lock().removed_tasks.of_service(service, wall_now())
-    }
-
     /// Returns the state and its hash.
     pub(super) fn digest(&self) -> (StoreView, [u8; 32]) {
         let inner = self.lock();
@@ -218,7 +211,6 @@ impl EventLog {
         let mut inner = self.lock();
         let before = inner.view.clone();
         inner.cluster_events.record(&events, &before, &view);
-        inner.removed_tasks.record(&events, &view);
         self.applied.send_replace(view.index());
         inner.set(view, digest);
         inner.retain(&events);

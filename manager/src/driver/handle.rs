@@ -9,7 +9,7 @@ use super::{
     proxy_reports::ProxyReports,
 };
 use shoal_core::{
-    model::{NodeDescription, NodeId, RequestId, ServiceId, Task, Timestamp, WallTime},
+    model::{NodeDescription, NodeId, RequestId, Timestamp, WallTime},
     plan::dispatcher::{Assignments, Position, SessionStart, TaskReport},
     request::{Request, Response},
     store::StoreView,
@@ -241,11 +241,6 @@ impl DriverHandle {
     /// Returns a receiver for the index of the published state.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.events.applied()
-    }
-
-    /// Returns the tasks that scale-downs of the service have recently deleted.
-    pub(crate) fn removed_tasks(&self, service: &ServiceId) -> Vec<Arc<Task>> {
-        self.events.removed_tasks(service)
     }
 
     pub fn metrics(&self) -> &ManagerMetrics {

@@ -198,6 +198,7 @@ async fn session_receives_assignments_and_report_acks() {
         at: Timestamp::ZERO,
         wall: WallTime(0),
         reason: None,
+        oom_kills: 0,
     };
     let mut events = handle.subscribe(None).unwrap();
     feed.reports(

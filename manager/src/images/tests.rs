@@ -65,6 +65,7 @@ fn task(number: u64, desired: DesiredState, state: TaskState) -> Task {
             wall: WallTime(0),
             started: None,
             reason: None,
+            oom_kills: 0,
         },
         not_before: None,
         network_container: None,

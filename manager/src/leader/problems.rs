@@ -6,7 +6,11 @@ use crate::{
     leader::acme::route_certificates,
 };
 use shoal_api::v1::{self, problems_server::Problems};
-use shoal_core::report::problems::{self, Observations, Problem};
+use shoal_core::report::{
+    problems::{self, Observations, Problem},
+    verdict,
+};
+use std::collections::BTreeMap;
 use tonic::{Request, Response, Status};
 
 /// Maximum number of problems in a response. It keeps the response below the limit for messages.
@@ -63,6 +67,41 @@ impl Problems for ProblemsService {
         Ok(Response::new(v1::ListProblemsResponse {
             problems: listed.collect(),
             omitted,
+        }))
+    }
+
+    async fn list_verdicts(
+        &self,
+        request: Request<v1::ListVerdictsRequest>,
+    ) -> Result<Response<v1::ListVerdictsResponse>, Status> {
+        let (full, now) = (self.0.view(), self.0.now());
+        let visible = CallScope::of(&request).view(full.clone());
+        let (mut verdicts, mut by_stack) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for service in visible.services().filter_map(|service| full.service(&service.id)) {
+            let found = verdict::of_service(&full, service, now);
+            by_stack.entry(service.stack.as_ref()).or_default().push(found);
+            verdicts.push((service.id.to_string(), found));
+        }
+        for stack in visible.stacks() {
+            let services = by_stack.remove(&Some(&stack.id)).unwrap_or_default();
+            verdicts.push((stack.id.to_string(), verdict::of_stack(stack, &services)));
+        }
+        verdicts.extend(
+            visible
+                .nodes()
+                .map(|node| (node.id.to_string(), verdict::of_node(node))),
+        );
+        let verdicts = verdicts.into_iter().map(|(id, found)| {
+            let verdict = v1::Verdict {
+                tone: found.tone.name().to_owned(),
+                label: found.label.to_owned(),
+                running: found.running,
+                desired: found.desired,
+            };
+            (id, verdict)
+        });
+        Ok(Response::new(v1::ListVerdictsResponse {
+            verdicts: verdicts.collect(),
         }))
     }
 }

@@ -20,6 +20,7 @@ use crate::{
         containers::ContainersService,
         control::{ControlService, ManagerInfo, Resolver},
         dispatcher::DispatcherService,
+        history::HistoryService,
         host_paths::HostPathsService,
         images::ImagesService,
         members::MembersService,
@@ -42,12 +43,13 @@ use shoal_api::{
         backups_server::BackupsServer, ca_server::CaServer, cluster_backups_server::ClusterBackupsServer,
         containers_server::ContainersServer, control_server::ControlServer,
         dashboard_server::DashboardServer, dispatcher_server::DispatcherServer, exec_server::ExecServer,
-        floating_addresses_server::FloatingAddressesServer, host_paths_server::HostPathsServer,
-        images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
-        mirrors_server::MirrorsServer, needs_server::NeedsServer, node_changes_server::NodeChangesServer,
-        payloads_server::PayloadsServer, problems_server::ProblemsServer, raft_server::RaftServer,
-        routing_server::RoutingServer, streams_server::StreamsServer, usage_server::UsageServer,
-        users_server::UsersServer, volumes_server::VolumesServer, watch_server::WatchServer,
+        floating_addresses_server::FloatingAddressesServer, history_server::HistoryServer,
+        host_paths_server::HostPathsServer, images_server::ImagesServer, logs_server::LogsServer,
+        members_server::MembersServer, mirrors_server::MirrorsServer, needs_server::NeedsServer,
+        node_changes_server::NodeChangesServer, payloads_server::PayloadsServer,
+        problems_server::ProblemsServer, raft_server::RaftServer, routing_server::RoutingServer,
+        streams_server::StreamsServer, usage_server::UsageServer, users_server::UsersServer,
+        volumes_server::VolumesServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -122,10 +124,10 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let streaming = components.streams_shutdown.clone();
     let backups = ClusterBackupsService::new(deps.backups, components.nodes.clone(), streaming.clone());
     let changes = NodeChangesService::new(handle(), streaming.clone());
-    let routing = RoutingService::new(handle(), streaming.clone());
+    let routing = RoutingService::new(handle(), components.nodes.clone(), streaming.clone());
     let automation = AutomationService::new(handle(), components.nodes.clone(), streaming.clone());
     let (logs, exec) = (
-        LogsService::new(handle(), broker.clone()),
+        LogsService::new(handle(), broker.clone(), components.nodes.clone()),
         ExecService::new(handle(), broker.clone()),
     );
     let dispatcher = DispatcherService::new(
@@ -174,6 +176,11 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
             handle(),
             components.nodes.clone()
         ))))
+        .add_service(bounded!(HistoryServer::new(HistoryService {
+            handle: handle(),
+            nodes: components.nodes.clone(),
+            audit: deps.audit.clone(),
+        })))
         .add_service(bounded!(BackupsServer::new(volumes.clone())))
         .add_service(bounded!(VolumesServer::new(volumes)))
         // Callable without a certificate, hence the lower limit.

@@ -3,12 +3,14 @@
 //! Reports stay in the leader's memory. Nodes repeat their totals, so a new leader has them within a second.
 
 mod feed;
+mod maintenance;
 
 use super::{control::write::parse_request_id, volumes::RpcResult, write_error_status};
 use crate::{
     access::{CallScope, caller_node},
     driver::{DriverHandle, proxy_reports::NodeReport},
     leader::acme::route_certificates,
+    routing::NodeRouter,
 };
 use feed::ConfigFeed;
 use shoal_api::{
@@ -32,6 +34,7 @@ use tonic::{Request, Response, Status};
 #[derive(Debug)]
 pub(crate) struct RoutingService {
     handle: DriverHandle,
+    nodes: NodeRouter,
     feed: Arc<ConfigFeed>,
     shutdown: CancellationToken,
 }
@@ -48,6 +51,8 @@ impl Routing for RoutingService {
         let visible = scope.view(view.clone());
         let routes = visible.routed_services().flat_map(|service| {
             let (running, desired) = explain::counts(&view, service);
+            let stack = service.stack.as_ref().and_then(|id| view.stack(id));
+            let in_maintenance = stack.is_some_and(|stack| stack.maintenance.is_some());
             routes::of_service(service)
                 .iter()
                 .map(move |route| v1::RouteSummary {
@@ -55,6 +60,7 @@ impl Routing for RoutingService {
                     service: service.spec.name.clone(),
                     running_tasks: running,
                     desired_tasks: desired,
+                    in_maintenance,
                     certificate: certificates.get(route.host.as_str()).cloned().map(Into::into),
                 })
         });
@@ -116,6 +122,26 @@ impl Routing for RoutingService {
         Ok(Response::new(v1::PromoteResponse {}))
     }
 
+    async fn set_maintenance(
+        &self,
+        request: Request<v1::SetMaintenanceRequest>,
+    ) -> RpcResult<v1::SetMaintenanceResponse> {
+        let (scope, request) = (CallScope::of(&request), request.into_inner());
+        let write = scope.write(Write::ChangeRouting(RoutingChange::Maintain {
+            reference: request.reference.clone(),
+            maintenance: request.maintenance.map(TryInto::try_into).transpose()?,
+        }));
+        let written = self
+            .handle
+            .propose(write, parse_request_id(&request.request_id)?)
+            .await;
+        written.map_err(write_error_status)?;
+        Ok(Response::new(v1::SetMaintenanceResponse {
+            unconfirmed_nodes: maintenance::unconfirmed(&self.handle.view(), &self.nodes, &request.reference)
+                .await,
+        }))
+    }
+
     type FollowProxyConfigStream = ReceiverStream<Result<v1::ProxyConfigChange, Status>>;
 
     async fn follow_proxy_config(
@@ -153,7 +179,7 @@ impl Routing for RoutingService {
 }
 
 impl RoutingService {
-    pub(crate) fn new(handle: DriverHandle, shutdown: CancellationToken) -> Self {
+    pub(crate) fn new(handle: DriverHandle, nodes: NodeRouter, shutdown: CancellationToken) -> Self {
         let feed = Arc::new(ConfigFeed::new(handle.clone()));
         let running = Arc::clone(&feed);
         tokio::spawn(
@@ -163,6 +189,7 @@ impl RoutingService {
         );
         Self {
             handle,
+            nodes,
             feed,
             shutdown,
         }

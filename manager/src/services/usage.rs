@@ -82,6 +82,7 @@ impl Usage for UsageService {
         let query = v1::NodeUsageHistoryRequest {
             services: services.iter().map(ToString::to_string).collect(),
             coarse: resolution.step_seconds == COARSE.step_seconds,
+            peaks: request.peaks,
         };
         let mut calls = FuturesUnordered::new();
         for node in nodes_with_history(&view, &services) {

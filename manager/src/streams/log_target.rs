@@ -3,7 +3,7 @@
 //! These are pure queries on a store view.
 
 use shoal_core::{
-    model::{NodeState, Service, ServiceId, Task, TaskState},
+    model::{Service, ServiceId, Task, TaskState},
     store::{StoreView, resolve},
 };
 use std::sync::Arc;
@@ -13,12 +13,6 @@ pub(super) fn may_have_logs(task: &Task) -> bool {
     task.node.is_some()
         && task.status.state >= TaskState::Starting
         && task.status.state != TaskState::Rejected
-}
-
-/// Returns whether the task may have logs, and its node is ready to send them.
-pub(super) fn is_readable(view: &StoreView, task: &Task) -> bool {
-    let node = task.node.as_ref().and_then(|id| view.node(id));
-    may_have_logs(task) && node.is_some_and(|node| node.status.state == NodeState::Ready)
 }
 
 /// Returns the service's tasks that may have logs, oldest first.

@@ -1,10 +1,13 @@
 //! `Logs.Stream`: streams the log lines of one task or of all tasks of a service, from the nodes where they
 //! run.
 //!
+//! The nodes also name the logs that they keep of tasks which the store has forgotten.
+//!
 //! An unreachable node causes a notice instead of its lines and never fails the call. While following, new
 //! tasks of the service are added as they appear, and a node that returns is read again.
 
 mod cursor;
+mod kept;
 mod source;
 mod task_log;
 
@@ -15,6 +18,7 @@ use super::{
 use crate::{
     access::CallScope,
     driver::{DriverHandle, LiveEvents, sleep_until_wall},
+    routing::NodeRouter,
 };
 use shoal_api::{
     convert::{Details, status},
@@ -25,8 +29,8 @@ use shoal_api::{
     },
 };
 use shoal_core::{
-    log_pattern,
-    model::{ServiceId, Slot, Task, TaskId, WallTime, containers},
+    MAX_LOG_CONTEXT, log_pattern,
+    model::{NodeId, ServiceId, Slot, Task, TaskId, WallTime, containers},
     store::{Event, EventKind, Object, StoreView},
 };
 use source::LogSource;
@@ -52,11 +56,16 @@ type LogSender = mpsc::Sender<Result<LogsResponse, Status>>;
 pub struct LogsService {
     handle: DriverHandle,
     broker: StreamBroker,
+    nodes: NodeRouter,
 }
 
 impl LogsService {
-    pub fn new(handle: DriverHandle, broker: StreamBroker) -> Self {
-        Self { handle, broker }
+    pub(crate) fn new(handle: DriverHandle, broker: StreamBroker, nodes: NodeRouter) -> Self {
+        Self {
+            handle,
+            broker,
+            nodes,
+        }
     }
 }
 
@@ -105,16 +114,16 @@ impl Logs for LogsService {
                 tokio::spawn(async move { reader.drain().await });
             }
             LogTarget::Service(service) => {
-                let removed = include_removed.then(|| self.handle.removed_tasks(&service.id));
-                let removed = removed
-                    .into_iter()
-                    .flatten()
-                    .filter(|it| log_target::is_readable(&view, it));
-                for task in removed.chain(log_target::tasks_with_logs(&view, &service.id)) {
-                    reader.add_task(&view, task);
-                }
                 let (handle, id) = (self.handle.clone(), service.id.clone());
+                let nodes = self.nodes.clone();
                 tokio::spawn(async move {
+                    if include_removed {
+                        reader.add_kept_logs(&nodes, &view, &service).await;
+                    }
+                    for task in log_target::tasks_with_logs(&view, &id) {
+                        reader.add_task(&view, task);
+                    }
+                    drop(view);
                     if reader.options.follow {
                         let until = reader.options.until.map(WallTime);
                         tokio::select! {
@@ -130,6 +139,14 @@ impl Logs for LogsService {
     }
 }
 
+/// Where a log is.
+struct Origin {
+    node: NodeId,
+    slot: Slot,
+    /// `None` if the store has forgotten the task.
+    task: Option<TaskId>,
+}
+
 struct LogReader {
     handle: DriverHandle,
     /// Where an interrupted request stopped, by task id.
@@ -140,30 +157,41 @@ struct LogReader {
     permits: Arc<Semaphore>,
     added: BTreeSet<TaskId>,
     /// The newest task of each slot, and a channel that closes when its log has been forwarded.
-    last: BTreeMap<Slot, (TaskId, oneshot::Receiver<()>)>,
+    last: BTreeMap<Slot, (Option<TaskId>, oneshot::Receiver<()>)>,
     /// One reader per task. Dropping the set closes their streams.
     tasks: JoinSet<()>,
 }
 
 impl LogReader {
     fn add_task(&mut self, view: &StoreView, task: Arc<Task>) {
-        if !self.added.insert(task.id.clone()) {
-            return;
+        if let Some(node) = task.node.clone().filter(|_| self.added.insert(task.id.clone())) {
+            let head = batch_header(view, &task, self.options.details);
+            self.add_log(
+                view,
+                Origin {
+                    node,
+                    slot: task.slot.clone(),
+                    task: Some(task.id.clone()),
+                },
+                head,
+            );
         }
-        // Limit concurrency only without `follow`. A followed stream stays open and would never release its
-        // permit.
-        let permits = (!self.options.follow).then(|| Arc::clone(&self.permits));
+    }
+
+    fn add_log(&mut self, view: &StoreView, Origin { node, slot, task }: Origin, head: TaskLines) {
+        // A followed stream of a task stays open, and would never release its permit.
+        let permits = (!self.options.follow || task.is_none()).then(|| Arc::clone(&self.permits));
         // If the slot's previous task has terminated, forward its log before this one.
         let (end, ended) = oneshot::channel::<()>();
-        let before = self.last.insert(task.slot.clone(), (task.id.clone(), ended));
+        let before = self.last.insert(slot, (task.clone(), ended));
         let has_ended = |id: &TaskId| view.task(id).is_none_or(|task| task.status.state.is_terminal());
-        let before = before.filter(|(id, _)| has_ended(id));
+        let before = before.filter(|(id, _)| id.as_ref().is_none_or(has_ended));
         let log = TaskLog {
             handle: self.handle.clone(),
             source: Arc::clone(&self.source),
-            head: batch_header(view, &task, self.options.details),
-            cursor: self.cursors.remove(task.id.as_str()),
-            is_removed: view.task(&task.id).is_none(),
+            cursor: self.cursors.remove(&head.task),
+            head,
+            node,
             task,
             options: self.options.clone(),
             output: self.output.clone(),
@@ -292,6 +320,12 @@ fn check_options(options: &LogOptions) -> Result<(), Status> {
         |field: &str, message: String| status(Details::new(ErrorCode::Invalid, message).with_field(field));
     if let Some(pattern) = &options.grep {
         log_pattern(pattern).map_err(|error| invalid("grep", error.to_string()))?;
+    }
+    if options.context > MAX_LOG_CONTEXT {
+        return Err(invalid(
+            "context",
+            format!("expected at most {MAX_LOG_CONTEXT} lines"),
+        ));
     }
     match (options.since, options.until) {
         (Some(since), Some(until)) if since > until => {

@@ -115,6 +115,7 @@ pub(crate) async fn byte_stream(
         stderr,
         grep: None,
         details: false,
+        context: 0,
     };
     // Only the managers know all tasks of a service or all runs of a container.
     let route = if matches!(source, Of::Service(_)) {

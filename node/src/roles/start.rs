@@ -175,6 +175,7 @@ impl Roles {
             net: self.net.clone(),
             http_program: self.config.programs.http.clone(),
             images: self.config.images,
+            logs: self.config.logs,
             peers: Some(Peers::new(live, &membership.cluster)?),
             events: self.events.clone(),
             start_reported: Arc::clone(&self.start_reported),

@@ -99,6 +99,39 @@ test("keeps only the newest lines of a flood", async () => {
   assert.equal(await logLines("").count(), 2000);
 });
 
+test("finds the cause of last night's restarts in three clicks", async () => {
+  shoal("stack deploy --detach night -c", `${__dirname}/night.yaml`);
+  await visit("stacks/night");
+  await row("night_migrate").getByText("Completed").waitFor();
+  await row("night_worker").getByText("Healthy").waitFor();
+  await visit("services/night_worker");
+  await page.getByText("Limit20 MiB").waitFor();
+  shoal("service update --detach --env-add CACHE=unbounded night_worker");
+  await visit("services/night_worker/timeline");
+  await row("Out of memory").nth(9).waitFor();
+
+  await visit("overview");
+  await card("Needs attention").getByRole("link", { name: "night_worker" }).first().click();
+  await page.getByText("Limit20 MiB").waitFor();
+  await screenshots("summary");
+  await page.getByRole("link", { name: "Timeline" }).click();
+  await row("environment").getByText("alice").waitFor();
+  await screenshots("timeline");
+  await row("Out of memory").last().getByRole("link", { name: "Show logs" }).click();
+  await logLines(`loading ${MARKUP}`).first().waitFor();
+  await screenshots("logs");
+
+  await visit("stacks/night");
+  await row("night_worker")
+    .getByText(/Crash loop|Down|Degraded/)
+    .waitFor();
+  await page.getByRole("link", { name: "Logs" }).click();
+  await page.getByLabel("Search").fill("migrated");
+  await page.getByLabel("Context").selectOption("3");
+  await logLines("night_migrate.1@").filter({ hasText: "adding a column" }).waitFor();
+  shoal("stack rm night");
+});
+
 test("opens a shell in a task", async () => {
   await visit("services/shop_web");
   await row("shop_web.2").getByRole("link", { name: "Shell" }).click();
@@ -322,6 +355,18 @@ async function visit(path, tab = page) {
   await tab.evaluate(() => location.assign("#/nowhere"));
   await tab.getByText("No page “nowhere”").waitFor();
   await tab.evaluate((hash) => location.assign(hash), `#/${path}`);
+}
+
+/**
+ * Checks that the page fits a phone, and saves it at both widths.
+ * @param {string} name
+ */
+async function screenshots(name) {
+  for (const width of [390, 1280]) {
+    await page.setViewportSize({ width, height: 720 });
+    await page.waitForFunction(() => document.documentElement.scrollWidth <= innerWidth);
+    await page.screenshot({ path: `${process.env.HOME}/screenshots/${name}-${width}.png`, fullPage: true });
+  }
 }
 
 /**

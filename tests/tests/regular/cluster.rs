@@ -27,6 +27,7 @@ mod managers;
 mod many_logs;
 mod names;
 mod nodes;
+mod on_call;
 mod pausing;
 mod placement;
 mod platforms;

@@ -1,6 +1,7 @@
 //! The dashboard in Chromium, on a laptop beside a cluster of three managers.
 //!
-//! The cases are in `dashboard.test.js`. They use the laptop's CLI, and kill one of the daemons.
+//! The cases are in `dashboard.test.js`. They use the laptop's CLI, and kill one of the daemons. Their screenshots are
+//! kept in `target/screenshots`.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value};
@@ -22,6 +23,12 @@ fn a_browser_operates_a_cluster() -> Result<()> {
     let output = cases(&laptop, &hosts)?.output()?;
     let report = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}\n{report}", output.status);
+    let saved = dist().join("../screenshots");
+    std::fs::create_dir_all(&saved)?;
+    for file in std::fs::read_dir(laptop.dir().join("screenshots"))? {
+        let file = file?;
+        std::fs::copy(file.path(), saved.join(file.file_name()))?;
+    }
 
     for host in &mut hosts {
         if host.shoal(&["image", "ls"]).is_err() {

@@ -5,6 +5,7 @@ mod certificates;
 mod dashboard;
 mod floating;
 mod load;
+mod maintenance;
 mod one_node;
 mod scaling;
 mod traefik;

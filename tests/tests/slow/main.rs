@@ -5,6 +5,7 @@ mod applications;
 mod backup_faults;
 mod churn;
 mod clients;
+mod collector;
 mod compose_peer;
 mod crash;
 mod import;

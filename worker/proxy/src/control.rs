@@ -128,6 +128,12 @@ impl Proxy {
                 .map(|pool| u64::from(pool.requests.count()))
                 .sum(),
             request_micros,
+            closed: table
+                .config
+                .closed
+                .iter()
+                .map(|(name, stack)| (name.clone(), stack.maintenance.since))
+                .collect(),
             responses: metrics::responses(&table),
             problems,
             canaries: table

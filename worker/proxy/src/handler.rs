@@ -9,7 +9,7 @@ use crate::{
     early_response::ClientBody,
     exchange::Exchange,
     headers::{self, Authority, Origin},
-    limits, path,
+    limits, pages, path,
     table::{Route, Table},
     upstream,
 };
@@ -64,7 +64,10 @@ pub(crate) async fn handle(
         Err(refusal) => Err(refusal),
     };
     exchange.error = outcome.as_ref().err().map(|refusal| refusal.1).or(exchange.error);
-    let mut response = outcome.unwrap_or_else(Refusal::into_response);
+    let mut response = outcome.unwrap_or_else(|refusal| match &exchange.route {
+        Some(route) => route.pages.refuse(refusal),
+        None => refusal.into_response(),
+    });
     if let Some(route) = &exchange.route {
         headers::edit(response.headers_mut(), &route.spec.options.response_headers);
     }
@@ -153,6 +156,10 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
     if let Some(refusal) = limits::check(exchange, spec, origin.address, body.size_hint().lower()) {
         return Ok(refusal);
     }
+    if let Some(response) = route.pages.maintenance(origin.address) {
+        exchange.error = Some(pages::IN_MAINTENANCE.1);
+        return Ok(response);
+    }
     headers::prepare(
         &mut head.headers,
         &exchange.client,
@@ -182,6 +189,9 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
             host => redirect(&head, &base_url(origin.scheme(), host, authority.port)),
         };
     };
+    if route.pages.is_stopped && pool.is_empty() {
+        return Err(pages::STOPPED);
+    }
     let cookie = spec
         .sticky
         .then(|| headers::cookie(&head.headers, &pool.cookie_name))

@@ -18,6 +18,7 @@ mod headers;
 mod in_flight;
 mod limits;
 mod metrics;
+mod pages;
 mod path;
 mod pool;
 mod proxy_protocol;

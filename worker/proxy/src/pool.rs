@@ -154,6 +154,11 @@ impl Pool {
             .for_each(|backend| backend.close_idle());
     }
 
+    /// Returns whether no task receives new requests.
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.members).by_cookie.is_empty()
+    }
+
     pub(crate) fn admit(&self) -> Result<Admission, Refusal> {
         self.requests.admit().ok_or(OVERLOADED)
     }

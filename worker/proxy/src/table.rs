@@ -3,7 +3,7 @@
 //! A table is immutable. Its successor takes over the pools, certificates and counters that still apply, so a
 //! change does not touch the connections of other routes.
 
-use crate::{basic_auth::Users, metrics::RouteMetrics, pool::Pool, tls::Certificate};
+use crate::{basic_auth::Users, metrics::RouteMetrics, pages::Pages, pool::Pool, tls::Certificate};
 use http::HeaderName;
 use shoal_core::{
     model::{ANY_HOST, HttpRoute, RouteProtocol, ServiceId, syntax::route::HttpUrl},
@@ -55,6 +55,7 @@ pub(crate) struct Route {
     /// The `auth_headers` of all routes of the service. Its tasks trust them, so no client may send them.
     pub(crate) reserved_headers: Arc<[HeaderName]>,
     pub(crate) metrics: Arc<RouteMetrics>,
+    pub(crate) pages: Pages,
 }
 
 impl Table {
@@ -67,7 +68,7 @@ impl Table {
             starved: Arc::clone(&old.starved),
         };
         let old_routes: HashMap<_, _> = old.routes().map(|it| (it.spec.key(), it)).collect();
-        let mut auth_pools = HashMap::new();
+        let (mut auth_pools, mut pages) = (HashMap::new(), HashMap::new());
         let served = if table.config.omits_routes {
             &[]
         } else {
@@ -93,6 +94,7 @@ impl Table {
                         .or_insert_with(|| table.auth_pool(spec))
                         .clone(),
                     reserved_headers: Arc::clone(&reserved),
+                    pages: Pages::new(&table.config, &service.id, spec, &mut pages),
                     metrics: before.map(|it| Arc::clone(&it.metrics)).unwrap_or_default(),
                 };
                 let new_site = || Site {

@@ -2,11 +2,13 @@
 //!
 //! A node without tasks and routes reads nothing. The samples stay in memory until a manager asks for them.
 
+mod failures;
 mod history;
 
 use crate::network::RoutedServices;
 use crate::network::proxy::ProxyMetrics;
 use crate::session::board::Board;
+use failures::FailedRequests;
 use history::{UsageHistory, UsageSample};
 use shoal_agent_runtime::{ContainerId, Runtime};
 use shoal_api::{usage::FINE, v1};
@@ -39,7 +41,10 @@ impl RecordedUsage {
 
     pub(crate) fn history(&self, request: &v1::NodeUsageHistoryRequest) -> v1::NodeUsageHistoryResponse {
         let services = request.services.iter().filter_map(|id| id.parse().ok());
-        let totals = self.lock().history.totals(services, request.coarse);
+        let totals = self
+            .lock()
+            .history
+            .totals(services, request.coarse, request.peaks);
         v1::NodeUsageHistoryResponse {
             points: totals.into_iter().map(Into::into).collect(),
         }
@@ -95,6 +100,7 @@ pub(crate) fn spawn(
         routed,
         cpu_times: BTreeMap::new(),
         responses: None,
+        failures: FailedRequests::default(),
     };
     (
         usage.clone(),
@@ -110,6 +116,7 @@ struct Sampler {
     routed: watch::Receiver<RoutedServices>,
     cpu_times: BTreeMap<ContainerId, (Instant, Duration)>,
     responses: Option<(Instant, ResponseCounts)>,
+    failures: FailedRequests,
 }
 
 /// The number of each service's responses, and of the errors among them.
@@ -137,6 +144,11 @@ impl Sampler {
             return ServiceSamples::new();
         }
         let counts = self.proxy.status(false).await.responses;
+        if let Some((_, before)) = &previous {
+            for (service, entry) in self.failures.add(before, &counts, crate::clock::wall()) {
+                self.board.history().record(&service, entry);
+            }
+        }
         // The proxy outlives the daemon, so the first reading is only a baseline.
         let samples = previous.map(|(at, before)| request_rates(&before, &counts, at.elapsed()));
         self.responses = Some((Instant::now(), counts));
@@ -154,6 +166,9 @@ impl Sampler {
             let Ok(stats) = self.runtime.stats(&posted.container).await else {
                 continue;
             };
+            let kills = u32::try_from(stats.oom_kills.unwrap_or_default()).unwrap_or(u32::MAX);
+            self.board
+                .count_oom_kills(&posted.task.id, &posted.container, kills);
             let (cpu_time, memory_bytes) = (stats.cpu.unwrap_or_default(), stats.memory.unwrap_or_default());
             let cpus = previous
                 .get(&posted.container)

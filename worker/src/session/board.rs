@@ -5,6 +5,7 @@
 //! is durable.
 
 use crate::clock;
+use crate::history::{Entry, ServiceHistory};
 use crate::local::events::NodeEvents;
 use crate::tasks::assignment::{AssignedTask, AssignmentSet, TaskProgress};
 use crate::tasks::health::{HealthLog, HealthStatus};
@@ -33,6 +34,8 @@ pub struct PostedReport {
     pub wall: WallTime,
     /// The container's health, if it has a health check.
     pub health: Option<HealthStatus>,
+    /// The number of the container's processes that were killed for memory. The board maintains it.
+    pub oom_kills: u32,
 }
 
 impl PostedReport {
@@ -79,12 +82,14 @@ pub struct Board {
     state: Mutex<State>,
     changed: Notify,
     events: NodeEvents,
+    history: ServiceHistory,
 }
 
 impl Board {
-    pub fn new(events: NodeEvents) -> Self {
+    pub(crate) fn new(events: NodeEvents, history: ServiceHistory) -> Self {
         Self {
             events,
+            history,
             ..Self::default()
         }
     }
@@ -94,16 +99,25 @@ impl Board {
         &self.events
     }
 
+    pub(crate) fn history(&self) -> &ServiceHistory {
+        &self.history
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         // Ignoring a poisoned lock is safe: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores a report and wakes the session if it differs from the previous one.
-    pub fn post(&self, posted: PostedReport) {
+    pub fn post(&self, mut posted: PostedReport) {
         let mut state = self.state();
         let id = posted.task.id.clone();
-        let is_unchanged = state.tasks.get(&id).map(|old| &old.report) == Some(&posted.report);
+        let old = state.tasks.get(&id);
+        posted.oom_kills = old
+            .filter(|old| old.container == posted.container)
+            .map_or(0, |old| old.oom_kills);
+        self.history.observe(old, &posted);
+        let is_unchanged = old.map(|old| &old.report) == Some(&posted.report);
         let delay = if posted.is_progress() {
             PROGRESS_DELAY
         } else {
@@ -121,6 +135,22 @@ impl Board {
         state.due = Some(due.min(state.due.unwrap_or(due)));
         drop(state);
         self.changed.notify_one();
+    }
+
+    /// Reports that the kernel has killed `count` processes of a running container so far, if that is news.
+    pub(crate) fn count_oom_kills(&self, id: &TaskId, container: &ContainerId, count: u32) {
+        let mut state = self.state();
+        let Some(posted) = state.tasks.get_mut(id) else {
+            return;
+        };
+        if posted.container == *container && count > posted.oom_kills && !posted.report.state.is_terminal() {
+            posted.oom_kills = count;
+            self.history
+                .record(&posted.task.service, Entry::killed_process(posted));
+            state.unsent.insert(id.clone());
+            self.send_within(state, Duration::ZERO);
+            self.events.container(container, "oom", &[]);
+        }
     }
 
     /// Replaces the task that is stored with a report. Called when the settings of a running task change.
@@ -145,6 +175,12 @@ impl Board {
     /// Stores a task's health log, which outlasts its container.
     pub fn post_health_log(&self, id: &TaskId, log: &HealthLog) {
         let mut state = self.state();
+        if let (1, Some(posted), Some((probe, _))) =
+            (log.failing_streak, state.tasks.get(id), log.probes.back())
+        {
+            self.history
+                .record(&posted.task.service, Entry::failed_check(posted, probe.exit_code));
+        }
         let earlier = state.health_logs.get(id).map(|posted| posted.reference);
         let posted = PostedHealthLog {
             log: log.clone(),
@@ -275,6 +311,7 @@ mod tests {
             task: Arc::new(task),
             wall: WallTime(0),
             health: None,
+            oom_kills: 0,
         }
     }
 

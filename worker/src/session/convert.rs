@@ -83,6 +83,7 @@ pub(crate) fn report(posted: &PostedReport) -> TaskReport {
         container: Some(posted.container.to_string()),
         pid: report.pid,
         reason: report.reason,
+        oom_kills: posted.oom_kills,
         // The managers fill in `at` and `started`.
         at: Timestamp::ZERO,
         started: None,

@@ -139,8 +139,11 @@ impl TaskStreams {
     }
 
     /// Returns the container that has a task's log. For a task that is no longer on this node, that is its
-    /// first container (attempt 0).
+    /// first container (attempt 0). The ID of one of a task's containers stands for itself.
     fn log_container(&self, task: &str) -> Option<ContainerId> {
+        if crate::tasks::name::parse_container_id(task).is_some() {
+            return task.parse().ok();
+        }
         let id: TaskId = task.parse().ok()?;
         match self.board.get(&id) {
             Some(posted) => Some(posted.container),

@@ -223,6 +223,7 @@ fn post(board: &Board, number: u32, state: TaskState) {
         task: Arc::new(task),
         wall: WallTime(0),
         health: None,
+        oom_kills: 0,
     });
 }
 

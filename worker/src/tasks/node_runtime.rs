@@ -27,7 +27,7 @@ use shoal_core::error_chain;
 use shoal_core::model::{Hook, NetworkMode, TaskId, is_project_image};
 use shoal_images::image::{Digest, ImageConfig, Progress, Reference};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,6 +51,7 @@ pub struct NodeRuntime {
     payloads: PayloadCache,
     docker: DockerSocket,
     storage: Storage,
+    logs: crate::LogRetention,
     creations: Arc<Throttle>,
     /// Separate from `creations`, so that a backlog of starts does not delay stops.
     removals: Arc<Throttle>,
@@ -64,8 +65,10 @@ impl NodeRuntime {
         payloads: PayloadCache,
         docker: DockerSocket,
         storage: Storage,
+        logs: crate::LogRetention,
     ) -> Self {
         Self {
+            logs,
             runtime,
             host,
             others,
@@ -286,6 +289,14 @@ impl TaskRuntime for NodeRuntime {
         }
         let resolved = self.pinned(task).await?;
         let mut spec = translate::container_spec(id, &resolved, attempt, self.host)?;
+        if task.spec.container.log == shoal_core::model::LogSpec::default()
+            && let Ok(disk) = self.runtime.disk_space()
+        {
+            let files = self
+                .logs
+                .default_files(disk.used + disk.free, spec.log_limits.max_size);
+            spec.log_limits.max_files = files.max(spec.log_limits.max_files);
+        }
         if !task.own {
             // Cap the CPU limit at this node's CPU count: a service's limit may exceed what a small node has.
             let all = u64::from(self.runtime.facts().cpus) * 1_000_000_000;
@@ -497,20 +508,6 @@ impl TaskRuntime for NodeRuntime {
             tracing::warn!(error = %error_chain(&error), "cannot list container logs; orphaned ones are kept");
             Vec::new()
         })
-    }
-
-    async fn orphaned_log_sizes(&self) -> BTreeMap<ContainerId, u64> {
-        let logs = self.runtime.orphaned_logs().await.unwrap_or_else(|error| {
-            tracing::warn!(error = %error_chain(&error), "cannot measure the logs of removed containers");
-            Vec::new()
-        });
-        logs.into_iter().map(|log| (log.id, log.bytes)).collect()
-    }
-
-    async fn remove_logs(&self, id: &ContainerId) {
-        if let Err(error) = self.runtime.remove_logs(id).await {
-            tracing::warn!(container = %id, error = %error_chain(&error), "cannot remove an old log");
-        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::tasks::task::{ExistingContainer, Failure, ImageFacts, StartedProcess}
 use shoal_agent_runtime::{ContainerId, ContainerWrites, Exit, Signal};
 use shoal_core::model::{Hook, TaskId};
 use shoal_images::image::Progress;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::PathBuf;
 
@@ -82,7 +82,4 @@ pub trait TaskRuntime: Send + Sync + 'static {
     fn writes(&self, id: &ContainerId) -> impl Future<Output = Result<ContainerWrites, Failure>> + Send;
     /// Returns the containers that have logs on this node.
     fn logged(&self) -> impl Future<Output = Vec<ContainerId>> + Send;
-    /// Returns the sizes in bytes of the logs of removed containers.
-    fn orphaned_log_sizes(&self) -> impl Future<Output = BTreeMap<ContainerId, u64>> + Send;
-    fn remove_logs(&self, id: &ContainerId) -> impl Future<Output = ()> + Send;
 }

@@ -5,7 +5,6 @@
 //! panicking runner fails only its own task.
 
 mod cleanup;
-mod old_logs;
 mod staging;
 
 use crate::clock;
@@ -22,7 +21,6 @@ use crate::tasks::reconcile::{Action, Observed, RunnerState, reconcile, reconcil
 use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::{Connectivity, ExistingContainer, Origin, Report, origin};
 use crate::tasks::task_runner::{RunnerCommand, RunnerContext, panic_message, run_task};
-use old_logs::{PRUNE_THRESHOLD, old_logs};
 use shoal_agent_runtime::ContainerId;
 use shoal_core::error_chain;
 use shoal_core::model::{DesiredState, TaskId, TaskState, WallTime};
@@ -37,6 +35,9 @@ use tokio::task::{Id, JoinError, JoinSet};
 const COMMAND_QUEUE: usize = 64;
 /// Interval between sweeps for orphaned containers and old logs.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
+/// The number of tasks that may leave before their logs are pruned ahead of the next sweep.
+const PRUNE_BATCH: usize = 200;
+
 /// A message to the supervisor.
 #[derive(Debug)]
 pub(crate) enum SupervisorMessage {
@@ -78,6 +79,8 @@ pub(crate) struct Supervisor<R> {
     set: AssignmentSet,
     reports: BTreeMap<TaskId, Report>,
     logs: BTreeMap<ContainerId, WallTime>,
+    /// The length of `logs` after they were last pruned.
+    pruned_logs: usize,
     containers_at_start: BTreeMap<ContainerId, ExistingContainer>,
     entries: HashMap<TaskId, RunnerHandle>,
     runners: JoinSet<TaskId>,
@@ -127,6 +130,7 @@ impl<R: TaskRuntime> Supervisor<R> {
             set: config.stored.set,
             reports: config.stored.reports,
             logs: config.stored.logs,
+            pruned_logs: 0,
             containers_at_start: config.found.into_iter().collect(),
             entries: HashMap::new(),
             runners: JoinSet::new(),
@@ -365,7 +369,7 @@ impl<R: TaskRuntime> Supervisor<R> {
         }
         self.retire(&finished).await;
         self.reconcile_tasks(&[finished, panicked].concat()).await;
-        if self.logs.len() > PRUNE_THRESHOLD {
+        if self.logs.len() > self.pruned_logs + PRUNE_BATCH {
             self.prune_logs().await;
         }
     }
@@ -410,12 +414,11 @@ impl<R: TaskRuntime> Supervisor<R> {
     }
 
     async fn prune_logs(&mut self) {
-        let sizes = self.shared.runtime.orphaned_log_sizes().await;
-        let old = old_logs(&self.logs, &sizes, clock::wall());
+        let old = self.shared.board.history().prune(self.logs.clone()).await;
         for id in &old {
-            self.shared.runtime.remove_logs(id).await;
             self.logs.remove(id);
         }
+        self.pruned_logs = self.logs.len();
         if !old.is_empty() && self.shared.disk.remove_logs(&old).await.is_err() {
             tracing::warn!("cannot remove the records of deleted logs");
         }

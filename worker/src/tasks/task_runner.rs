@@ -296,6 +296,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
             report,
             wall,
             health: self.machine.health(),
+            oom_kills: 0,
         });
         self.events.health(self.machine.health(), &self.container);
         crash::reached(if durable {

@@ -105,7 +105,7 @@ pub(super) const TARGETS: &[Target] = {
                 "regular::network::names::",
             ])),
         ]},
-        Target { name: "test-slow", packages: &[TEST_PACKAGES, CLIENT_PACKAGES, "websocketd openssh-server sudo"], parts: &[
+        Target { name: "test-slow", packages: &[TEST_PACKAGES, CLIENT_PACKAGES, "websocketd openssh-server sudo rsyslog"], parts: &[
             part("licences", Make("deny")),
             part("slow-applications", Hosts(Applications, PerCore, &["slow::applications::"])),
             part("slow-backups", Hosts(Clients, PerCore, &["slow::backup_faults::"])),

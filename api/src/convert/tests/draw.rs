@@ -269,6 +269,7 @@ impl ValueGen {
                     })
                     .into_iter()
                     .collect(),
+                filling_service: d.maybe(Self::service_id),
             }),
             status: NodeStatus {
                 state: self.pick(&[NodeState::Unknown, NodeState::Ready, NodeState::Down]),
@@ -759,6 +760,7 @@ impl ValueGen {
                     TaskReason::Paused,
                 ])
             }),
+            oom_kills: self.number_u32(),
         }
     }
 
@@ -819,6 +821,13 @@ impl ValueGen {
                 backups: self.stack_backups(),
             },
             revision: self.number(),
+            maintenance: self.maybe(|draw| shoal_core::model::Maintenance {
+                since: draw.wall(),
+                retry_after: draw.duration(),
+                allow: Vec::from_iter("192.0.2.0/24".parse()),
+                page: draw.text(),
+            }),
+            deployed_at: self.maybe(Self::wall),
         }
     }
 

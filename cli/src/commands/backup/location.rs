@@ -137,7 +137,21 @@ fn parse_keys(text: &str) -> Result<(String, SecretText)> {
             _ => bail!("expected one line AWS_{wanted}=…, found {}", values.len()),
         }
     };
-    Ok((value("ACCESS_KEY_ID")?, SecretText(value("SECRET_ACCESS_KEY")?)))
+    if !values(text, "SESSION_TOKEN").is_empty() {
+        bail!(
+            "these keys are temporary, since the file has AWS_SESSION_TOKEN: backups need keys that do not expire"
+        );
+    }
+    let word = |wanted: &str| match value(wanted)? {
+        found if found.contains(char::is_whitespace) => {
+            bail!("AWS_{wanted} contains a space: remove a comment after it")
+        }
+        found if found.starts_with('$') => {
+            bail!("AWS_{wanted} refers to a variable, but Shoal does not run the file: write the value")
+        }
+        found => Ok(found),
+    };
+    Ok((word("ACCESS_KEY_ID")?, SecretText(word("SECRET_ACCESS_KEY")?)))
 }
 
 #[cfg(test)]
@@ -157,6 +171,19 @@ mod tests {
                 ("id".to_owned(), SecretText("a/b=".to_owned())),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn names_the_cause_of_keys_that_the_store_would_refuse() {
+        for (rest, cause) in [
+            ("b\nAWS_SESSION_TOKEN=c", "temporary"),
+            ("b # old", "space"),
+            ("${KEY}", "variable"),
+        ] {
+            let error =
+                parse_keys(&format!("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY={rest}")).unwrap_err();
+            assert!(error.to_string().contains(cause), "{error}");
         }
     }
 

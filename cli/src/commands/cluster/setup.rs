@@ -361,11 +361,26 @@ async fn create(name: &str, pools: &PoolArgs, first: &Newcomer<'_>) -> Result<Cl
 }
 
 async fn configure(client: &Client, args: &SetupArgs) -> Result<()> {
+    let stored = fetch_cluster(&client.connect().await?)
+        .await?
+        .spec
+        .unwrap_or_default();
+    // A context's name may begin or end with a character that a cluster's may not.
+    let name = args
+        .name
+        .trim_matches(|letter: char| !letter.is_ascii_alphanumeric());
+    let name = Some(format!("{name:.63}"))
+        .filter(|name| stored.name == "default" && name.ends_with(char::is_alphanumeric));
     // The other ACME flags require --acme.
-    if args.acme.is_none() && args.dashboard_host.is_none() && args.dispatcher_heartbeat.is_none() {
+    if name.is_none()
+        && args.acme.is_none()
+        && args.dashboard_host.is_none()
+        && args.dispatcher_heartbeat.is_none()
+    {
         return Ok(());
     }
     let mut update = super::update::UpdateArgs::default();
+    update.name = name;
     update.routing.acme.clone_from(&args.acme);
     update.routing.acme_root = args.acme_root.as_ref().map(Into::into);
     update.routing.acme_email.clone_from(&args.acme_email);

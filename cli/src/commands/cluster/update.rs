@@ -33,6 +33,9 @@ pub(crate) struct UpdateArgs {
     /// Serve the dashboard over HTTPS at this DNS name, which must point at managers, or `none`
     #[arg(long, value_name = "NAME", group = "change")]
     pub(super) dashboard_host: Option<String>,
+    /// Name of the cluster in alerts
+    #[arg(long, group = "change")]
+    pub(super) name: Option<String>,
     #[command(flatten)]
     pub(super) settings: SettingArgs,
     #[command(flatten)]
@@ -65,6 +68,7 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
     let response = retry_on_conflict(async || {
         let cluster = fetch_cluster(connection).await?;
         let mut spec = cluster.spec.unwrap_or_default();
+        spec.name = args.name.clone().unwrap_or(spec.name);
         spec.allow_privileged = args.allow_privileged.or(spec.allow_privileged);
         spec.legacy_admins = args.legacy_admins.or(spec.legacy_admins);
         spec.dashboard_host = dashboard_host.map(str::to_owned);

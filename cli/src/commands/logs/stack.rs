@@ -42,6 +42,8 @@ pub(crate) struct LogView<'a> {
     /// Selects services by their full names.
     pub(crate) is_shown: &'a dyn Fn(&str) -> bool,
     pub(crate) hidden_tasks: BTreeSet<String>,
+    /// Whether the logs of the tasks that the cluster has forgotten are read too.
+    pub(crate) has_earlier_tasks: bool,
     pub(crate) prefix: PrefixOptions,
 }
 
@@ -81,6 +83,7 @@ pub(crate) async fn run(client: &Client, StackLogsArgs { options, stack }: Stack
     let view = LogView {
         is_shown: &|_| true,
         hidden_tasks: BTreeSet::new(),
+        has_earlier_tasks: true,
         prefix,
     };
     let logs = StackLogs::new(&connection, &stack, options, view);
@@ -252,6 +255,7 @@ impl<'a> StackLogs<'a> {
         let cursors = self.cursors.borrow().get(service).cloned().unwrap_or_default();
         v1::LogsRequest {
             cursors: cursors.into_iter().collect(),
+            include_removed: self.view.has_earlier_tasks,
             ..self.options.request(Of::Service(service.to_owned()))
         }
     }

@@ -179,6 +179,7 @@ mod tests {
             wall: WallTime(1),
             started,
             reason: None,
+            oom_kills: 0,
         };
         assert!(ended(Some(Timestamp(1)), None).has_run());
         assert!(ended(None, Some(7)).has_run());

@@ -1,8 +1,11 @@
-//! `shoal service why`: shows what a service is waiting for, since when, and who needs to act.
+//! `shoal service why`: shows what a service is waiting for, since when, and who needs to act, and then its timeline.
 //!
 //! The manager provides the reasons; this file only formats them.
 
-use super::Client;
+use super::{
+    Client,
+    timeline::{self, RangeArgs},
+};
 use crate::{
     complete::{Names, names},
     connect::Connection,
@@ -22,6 +25,8 @@ pub(crate) struct WhyArgs {
     #[arg(add = names(Names::Services))]
     pub(crate) service: String,
     #[command(flatten)]
+    range: RangeArgs,
+    #[command(flatten)]
     list: ListArgs,
 }
 
@@ -37,7 +42,15 @@ const COLUMNS: &[Column] = &[
 
 pub(crate) async fn run(client: &Client, args: WhyArgs) -> Result<()> {
     let with_summary = args.list.format.is_none() && !args.list.quiet;
-    print(&explain(&client.connect().await?, args.service, &args.list, with_summary).await?)
+    let connection = client.connect().await?;
+    // A format applies to one table: the timeline if a range is given, and otherwise the reasons.
+    if with_summary || !args.range.is_given() {
+        print(&explain(&connection, args.service.clone(), &args.list, with_summary).await?)?;
+    }
+    if with_summary || args.range.is_given() {
+        timeline::show(&connection, args.service, args.range, &args.list).await?;
+    }
+    Ok(())
 }
 
 /// Returns the command's output for a service.

@@ -228,6 +228,7 @@ pub(super) async fn apply(
     let mut request = v1::DeployStackRequest {
         prune,
         built_images: built,
+        commit: super::commit::of_project(&loaded.project_dir),
         ..request(&args, &loaded, spec)
     };
     if review.needs_plan() || needs_new_leader(&request) {

@@ -166,6 +166,7 @@ mod tests {
                 at: Timestamp::ZERO,
                 wall: WallTime(0),
                 reason: None,
+                oom_kills: 0,
             },
             not_before: None,
             network_container: None,

@@ -63,6 +63,7 @@ pub(crate) const ROUTE: Keys = &[
     ("basic_auth", Supported),
     ("basic_auth_users", Supported),
     ("compress", Supported),
+    ("error_page", Supported),
     ("exact_path", Supported),
     ("forward_auth", Supported),
     ("host", Supported),

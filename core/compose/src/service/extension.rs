@@ -6,7 +6,7 @@ use crate::{
     reader::{Field, Reader},
 };
 use shoal_core::model::{
-    BackupHooks, CanarySpec, HttpRoute, NetworkProbe, PayloadKind,
+    BackupHooks, CanarySpec, HttpRoute, NetworkProbe,
     syntax::route::{parse_percent, parse_promotion, parse_route},
 };
 
@@ -68,14 +68,17 @@ fn route(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Optio
     } else {
         parse(reader, field, parse_route)?
     };
-    for name in route
-        .secrets()
-        .filter(|name| !scope.payloads.declares(PayloadKind::Secret, name))
+    for (kind, name) in route
+        .payloads()
+        .filter(|(kind, name)| !scope.payloads.declares(*kind, name))
     {
-        let hint = did_you_mean(reader, name, scope.payloads.names(PayloadKind::Secret));
+        let (hint, kind) = (
+            did_you_mean(reader, name, scope.payloads.names(kind)),
+            kind.name(),
+        );
         reader.error(
             field,
-            format!("the secret {name:?} is not declared under `secrets:`{hint}"),
+            format!("the {kind} {name:?} is not declared under `{kind}s:`{hint}"),
         );
     }
     Some(route).filter(|_| !reader.report.has_error_within(&field.path))

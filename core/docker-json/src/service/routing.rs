@@ -61,5 +61,6 @@ fn route(route: &HttpRoute) -> Value {
         "RateInterval": options.rate_interval.map(nanos),
         "RateBurst": options.rate_burst,
         "MaxBody": options.max_body.map(|it| it.0),
+        "ErrorPage": options.error_page,
     }))
 }

@@ -181,6 +181,7 @@ impl RouteOptions {
                         .ok_or_else(|| expected("a number of requests"))?,
                 );
             }
+            "error_page" => self.error_page = Some(value.to_owned()),
             "max_body" => {
                 self.max_body = Some(value.parse().ok().ok_or_else(|| expected("a size such as 10M"))?);
             }

@@ -96,6 +96,10 @@ fn merge_status(old: &TaskStatus, reported: TaskStatus, now: Timestamp) -> TaskS
         } else {
             started
         },
+        // A daemon that has restarted reports 0 until it has read the count again.
+        oom_kills: reported
+            .oom_kills
+            .max(if is_new_attempt { 0 } else { old.oom_kills }),
         ..reported
     }
 }

@@ -109,6 +109,7 @@ fn status(state: TaskState, attempt: u32) -> TaskStatus {
         wall: WallTime(0),
         started: None,
         reason: None,
+        oom_kills: 0,
     }
 }
 

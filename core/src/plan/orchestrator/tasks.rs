@@ -150,6 +150,7 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
             wall: draft.wall,
             started: None,
             reason: None,
+            oom_kills: 0,
         },
         attachments: Vec::new(),
         generic: GenericResources::new(),

@@ -29,6 +29,7 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> T
             wall: WallTime(0),
             started: Some(seconds(started)),
             reason: None,
+            oom_kills: 0,
         },
         not_before: None,
         network_container: None,

@@ -172,6 +172,9 @@ impl EventBuilder<'_> {
                     }));
                 }
                 events.extend(self.running_health(task, was).map(plain));
+                if is.oom_kills > was.map_or(0, |was| was.oom_kills) && !is.state.is_terminal() {
+                    events.push(plain(EventAction::OutOfMemory));
+                }
                 if is_unhealthy(is) && !was.is_some_and(is_unhealthy) {
                     events.push((EventAction::Unhealthy, error_attributes(is)));
                 }

@@ -132,6 +132,7 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
             wall: WallTime(0),
             started: None,
             reason: None,
+            oom_kills: 0,
         },
         not_before: None,
         sequence: 1,

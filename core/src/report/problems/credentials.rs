@@ -82,7 +82,7 @@ fn left_behind(view: &StoreView) -> impl Iterator<Item = Problem> {
         })
 }
 
-/// Reports a user's last certificate and last token before they expire, unless they were issued for a short time.
+/// Reports a user's last certificate and last token from shortly before they expire, unless they were issued for a short time.
 fn of_user(user: &User, now: WallTime) -> impl Iterator<Item = Problem> {
     let kinds = [
         (CredentialKind::Certificate, "cluster client-cert"),
@@ -95,12 +95,17 @@ fn of_user(user: &User, now: WallTime) -> impl Iterator<Item = Problem> {
             .filter(|it| it.kind == kind)
             .max_by_key(|it| it.expires_at)?;
         let (start, end) = (last.issued_at, last.expires_at);
-        (end.since(start) > NOTICE && now < end && is_expiring(start, end, now)).then(|| {
-            let cause = format!("the newest {} is valid until {}", kind.name(), format_utc(end));
+        (end.since(start) > NOTICE && is_expiring(start, end, now)).then(|| {
+            let state = if now < end {
+                "is valid until"
+            } else {
+                "has expired at"
+            };
+            let cause = format!("the newest {} {state} {}", kind.name(), format_utc(end));
             Subject::User(user.name.clone()).has(
                 "credential-expiring",
                 cause,
-                format!("issue another with `shoal {command}`"),
+                format!("issue another with `shoal {command}`, or remove it or its user"),
             )
         })
     })
@@ -116,7 +121,7 @@ mod tests {
     use crate::model::Credential;
 
     #[test]
-    fn only_the_last_long_lived_token_is_reported_before_it_expires() {
+    fn only_the_last_long_lived_token_is_reported_until_it_is_replaced() {
         let day = |number: i64| WallTime(number * 24 * 3_600_000_000_000);
         let count = |ends: &[i64], now| {
             let credentials = ends.iter().map(|end| Credential {
@@ -135,7 +140,7 @@ mod tests {
             };
             of_user(&user, day(now)).count()
         };
-        assert_eq!([75, 77, 91].map(|now| count(&[90], now)), [0, 1, 0]);
+        assert_eq!([75, 77, 91].map(|now| count(&[90], now)), [0, 1, 1]);
         assert_eq!((count(&[90, 180], 89), count(&[12], 11)), (0, 0));
     }
 }

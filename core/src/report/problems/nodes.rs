@@ -27,8 +27,30 @@ pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
     };
     nodes()
         .flat_map(of_peers)
-        .filter_map(|(node, problem)| verified(node, problem, &peers))
+        .filter_map(|(node, problem)| verified(node, with_culprit(view, node, problem), &peers))
         .collect()
+}
+
+/// Adds the service that fills a disk to that problem.
+fn with_culprit(view: &StoreView, node: &Node, problem: Problem) -> Problem {
+    let service = node
+        .description
+        .as_ref()
+        .and_then(|own| view.service(own.filling_service.as_ref()?));
+    match service.filter(|_| problem.kind == NodeCondition::DiskFull.name()) {
+        Some(service) => Problem {
+            cause: format!(
+                "{}; the service {} has written much of it",
+                problem.cause, service.spec.name
+            ),
+            next_step: format!(
+                "stop or correct that service, which stays on this node, or {}",
+                problem.next_step
+            ),
+            ..problem
+        },
+        None => problem,
+    }
 }
 
 fn address(node: &Node) -> Option<IpAddr> {

@@ -9,9 +9,9 @@ use super::{
 use crate::{
     data::volumes::owners::{VolumeClaim, has_prefix},
     model::{
-        AutomationSpec, ContainerSpec, HttpRoute, Payload, PayloadKind, PortGrant, PublishedPort, Revision,
-        RoutingSpec, Service, ServiceId, ServiceSpec, SharedKind, StackId, TaskSpec, UserRights,
-        project_digest, syntax::route::HttpUrl,
+        AutomationSpec, ContainerSpec, HttpRoute, Payload, PortGrant, PublishedPort, Revision, RoutingSpec,
+        Service, ServiceId, ServiceSpec, SharedKind, StackId, TaskSpec, UserRights, project_digest,
+        syntax::route::HttpUrl,
     },
     routing::routes,
     store::{
@@ -202,8 +202,8 @@ impl Confinement<'_> {
     fn check_route(&self, view: &StoreView, route: &HttpRoute) -> Verdict {
         let HttpRoute {
             host,
-            tls,
-            basic_auth,
+            tls: _,
+            basic_auth: _,
             forward_auth,
             path: _,
             port: _,
@@ -222,14 +222,12 @@ impl Confinement<'_> {
                 &format!("--host-add '{host}'"),
             );
         }
-        // `route_conflicts` rejects a missing secret.
-        for secret in tls
-            .secret()
-            .into_iter()
-            .chain(basic_auth)
-            .filter_map(|name| view.payload_by_name(PayloadKind::Secret, name))
+        // `route_conflicts` rejects a missing one.
+        for payload in route
+            .payloads()
+            .filter_map(|(kind, name)| view.payload_by_name(kind, name))
         {
-            self.check_payload(view, secret)?;
+            self.check_payload(view, payload)?;
         }
         let candidates =
             routes::all(view).map(|(service, route)| (service.spec.name.as_str(), route, service));

@@ -46,7 +46,7 @@ pub(super) fn qualify(stack: &mut StackSpec) {
     qualify_routes(stack, &names);
 }
 
-/// Replaces the names of the secrets and services in routes by the stored names.
+/// Replaces the names of the secrets, configs and services in routes by the stored names.
 fn qualify_routes(stack: &mut StackSpec, services: &BTreeSet<String>) {
     for route in stack
         .services
@@ -57,8 +57,17 @@ fn qualify_routes(stack: &mut StackSpec, services: &BTreeSet<String>) {
             RouteTls::Secret(name) => Some(name),
             RouteTls::Auto | RouteTls::Off => None,
         };
-        for name in certificate.into_iter().chain(&mut route.basic_auth) {
-            match stack.secrets.get(name) {
+        let secrets = certificate
+            .into_iter()
+            .chain(&mut route.basic_auth)
+            .map(|name| (&stack.secrets, name));
+        let pages = route
+            .options
+            .error_page
+            .iter_mut()
+            .map(|name| (&stack.configs, name));
+        for (declared, name) in secrets.chain(pages) {
+            match declared.get(name) {
                 Some(StackPayload::Own { spec, .. }) => name.clone_from(&spec.name),
                 Some(StackPayload::External(stored)) => name.clone_from(stored),
                 None => {}

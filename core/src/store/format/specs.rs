@@ -178,6 +178,13 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         since(8, own.is_some()),
         since(15, *routing != RoutingSpec::default()),
         since(SITES, routing.newest_restriction().is_some()),
+        since(
+            super::ON_CALL,
+            routing
+                .routes
+                .iter()
+                .any(|route| route.options.error_page.is_some()),
+        ),
         since(16, *automation != AutomationSpec::default()),
         since(NODE_SCOPE, own.as_ref().is_some_and(|own| own.node_scoped)),
     ])

@@ -6,7 +6,7 @@
 
 use super::{
     AUTOMATION, BACKUPS, DATA_IDENTITIES, DOCKER_SPECS, ENCRYPTED_NETWORKS, FAILED_REVISIONS, HEALTH,
-    HOST_PATHS, MODEL_VERSION, NEXT_KEYS, OUTCOMES, ROLES, ROUTES, TYPED_REASONS, VOLUME_NODES,
+    HOST_PATHS, MODEL_VERSION, NEXT_KEYS, ON_CALL, OUTCOMES, ROLES, ROUTES, TYPED_REASONS, VOLUME_NODES,
 };
 use crate::{
     model::{
@@ -132,7 +132,9 @@ impl Format {
             data,
             released_data,
             conditions,
+            filling_service,
         } = description;
+        self.since(ON_CALL, filling_service);
         self.since(VOLUME_NODES, volumes);
         self.since(ENCRYPTED_NETWORKS, encryption);
         if let Some(NodeEncryption {
@@ -250,7 +252,9 @@ impl Format {
             wall: _,
             started: _,
             reason,
+            oom_kills,
         } = status;
+        self.since(ON_CALL, oom_kills);
         self.since(TYPED_REASONS, reason);
         if let Some(Wait {
             code: _,
@@ -272,7 +276,11 @@ impl Format {
             revision: _,
             history,
             deployed,
+            maintenance,
+            deployed_at,
         } = stack;
+        self.since(ON_CALL, maintenance);
+        self.since(ON_CALL, deployed_at);
         self.since(OUTCOMES, deployed);
         for revision in history {
             let StackRevision {

@@ -43,6 +43,7 @@ fn reduce_node(node: &mut NodeDescription) {
     node.routes.clear();
     node.problems.clear();
     node.paths.clear();
+    node.filling_service = None;
 }
 
 fn redact_stack(spec: &mut StackSpec) {

@@ -255,6 +255,7 @@ impl FakeTask {
                 started: None,
                 reason: (self.state == TaskState::Failed && self.was_lost)
                     .then_some(shoal_core::model::TaskReason::ContainerLost),
+                oom_kills: 0,
             },
             wait: self.current_network_wait().or(wait).map(|code| Wait {
                 code,

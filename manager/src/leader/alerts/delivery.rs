@@ -60,6 +60,8 @@ async fn deliver(spec: &AlertSpec, message: &Message) -> Result<(), BoxError> {
     let body = match spec.format {
         AlertFormat::Json => Some(("application/json", message.json().to_string())),
         AlertFormat::Slack => Some(("application/json", message.slack().to_string())),
+        AlertFormat::Discord => Some(("application/json", message.discord().to_string())),
+        AlertFormat::Teams => Some(("application/json", message.teams().to_string())),
         AlertFormat::Ntfy => Some(("text/plain; charset=utf-8", message.text())),
         AlertFormat::Heartbeat => None,
         AlertFormat::Mail => return Box::pin(mail(url, spec, message)).await,

@@ -45,7 +45,13 @@ pub(super) fn stack_summary(view: &StoreView, stack: &Stack) -> v1::StackSummary
         id: stack.id.to_string(),
         name: stack.spec.name.clone(),
         services: u32::try_from(view.services_of_stack(&stack.id).count()).unwrap_or(u32::MAX),
-        meta: Some(stack.meta.into()),
+        meta: Some(
+            shoal_core::model::Meta {
+                updated_at: stack.deploy_time(),
+                ..stack.meta
+            }
+            .into(),
+        ),
         revision: stack.revision,
         networks: u32::try_from(stack_networks(view, &stack.id).count()).unwrap_or(u32::MAX),
     }

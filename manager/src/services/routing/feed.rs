@@ -106,6 +106,12 @@ fn changes(old: &ProxyConfig, new: Option<&ProxyConfig>) -> Vec<Change> {
         serves_dashboard: config.serves_dashboard,
         omits_routes: config.omits_routes,
         ordering: config.ordering.clone().map(|values| v1::StringList { values }),
+        closed: config
+            .closed
+            .iter()
+            .map(|(name, stack)| (name.clone(), stack.clone().into()))
+            .collect(),
+        stopped: config.stopped.iter().map(ToString::to_string).collect(),
     });
     credentials
         .chain([Change::Settings(settings.unwrap_or_default())])

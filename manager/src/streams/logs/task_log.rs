@@ -11,7 +11,7 @@ use crate::driver::{DriverHandle, wall_now};
 use shoal_api::v1::{
     LogCursor, LogNotice, LogOptions, LogStreamRequest, LogsResponse, TaskLines, logs_response::Response,
 };
-use shoal_core::model::{NodeId, NodeState, Task};
+use shoal_core::model::{NodeId, NodeState, TaskId};
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::sleep};
 
@@ -23,9 +23,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 pub(super) struct TaskLog {
     pub(super) handle: DriverHandle,
     pub(super) source: Arc<LogSource>,
-    pub(super) task: Arc<Task>,
-    /// Whether the task was already deleted, so that its node may have discarded the log.
-    pub(super) is_removed: bool,
+    pub(super) node: NodeId,
+    /// `None` if the store has forgotten the task.
+    pub(super) task: Option<TaskId>,
     /// The fields that precede every batch of lines.
     pub(super) head: TaskLines,
     pub(super) options: LogOptions,
@@ -37,9 +37,7 @@ pub(super) struct TaskLog {
 
 impl TaskLog {
     pub(super) async fn forward(mut self) {
-        let Some(node) = self.task.node.clone() else {
-            return;
-        };
+        let node = self.node.clone();
         let (mut backoff, mut is_reported) = (INITIAL_BACKOFF, false);
         loop {
             let before = self.cursor;
@@ -51,7 +49,6 @@ impl TaskLog {
             match result {
                 Ok(()) => {}
                 Err(StreamError::ClientGone) => return,
-                Err(StreamError::Failed(_)) if self.is_removed => return,
                 Err(StreamError::Failed(message)) => return self.notify(message).await,
                 Err(StreamError::Interrupted(message)) => {
                     self.end = None;
@@ -73,7 +70,8 @@ impl TaskLog {
         let mut has_paused = false;
         while self.options.follow && self.options.until.is_none_or(|until| wall_now().0 < until) {
             let view = self.handle.view();
-            let (Some(task), Some(node)) = (view.task(&self.task.id), view.node(node)) else {
+            let (Some(task), Some(node)) = (self.task.as_ref().and_then(|id| view.task(id)), view.node(node))
+            else {
                 break;
             };
             let has_ended = task.status.state.is_terminal() || view.service(&task.service).is_none();
@@ -143,7 +141,7 @@ impl TaskLog {
 
     async fn open(&self, node: &NodeId, options: LogOptions) -> Result<LogStream, StreamError> {
         let request = LogStreamRequest {
-            task: self.task.id.to_string(),
+            task: self.head.task.clone(),
             options: Some(options),
         };
         self.source.open(node, request).await

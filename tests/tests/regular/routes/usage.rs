@@ -73,7 +73,11 @@ async fn history(manager: &Host, seconds: u32) -> Result<v1::GetUsageHistoryResp
     let mut client = UsageClient::new(endpoint.connect().await?);
     let target = Some(Target::Service("web".to_owned()));
     Ok(client
-        .get_usage_history(v1::GetUsageHistoryRequest { target, seconds })
+        .get_usage_history(v1::GetUsageHistoryRequest {
+            target,
+            seconds,
+            peaks: false,
+        })
         .await?
         .into_inner())
 }

@@ -1,4 +1,4 @@
-//! Keeps each service's samples in two rings, one per resolution.
+//! Keeps each service's samples in three rings: one per resolution, and one for the peaks of the coarse steps.
 //!
 //! A step without a sample takes no space, so a service that ran briefly costs little until its samples expire.
 
@@ -10,7 +10,7 @@ use shoal_api::{
 use shoal_core::model::ServiceId;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Full rings take 13 kB per service, so this limits the history to 27 MB. The services that stopped first are evicted.
+/// Full rings take 19 kB per service, so this limits the history to 39 MB. The services that stopped first are evicted.
 const MAX_SERVICES: usize = 2048;
 
 /// A ring grows by this many entries, which divides both lengths. Doubling would waste a third of its memory.
@@ -38,6 +38,7 @@ struct ServiceHistory {
     last_step: u32,
     fine: Ring,
     coarse: Ring,
+    peaks: Ring,
 }
 
 /// Step numbers with the sums of their samples, oldest first.
@@ -59,13 +60,15 @@ impl UsageHistory {
         self.services.retain(|_, history| {
             history.fine.expire(step, FINE.points);
             history.coarse.expire(coarse_step, COARSE.points);
+            history.peaks.expire(coarse_step, COARSE.points);
             !history.coarse.0.is_empty()
         });
         for (service, sample) in samples {
             let history = self.services.entry(service.clone()).or_default();
             history.last_step = step;
-            history.fine.add(step, *sample);
-            history.coarse.add(coarse_step, *sample);
+            history.fine.at(step).add_divided(*sample, 1.0);
+            history.coarse.at(coarse_step).add_divided(*sample, 1.0);
+            history.peaks.at(coarse_step).raise_to(*sample);
         }
         if self.services.len() > MAX_SERVICES {
             let mut services = Vec::from_iter(std::mem::take(&mut self.services));
@@ -79,30 +82,38 @@ impl UsageHistory {
         &self,
         services: impl IntoIterator<Item = ServiceId>,
         coarse: bool,
+        peaks: bool,
     ) -> Vec<UsageSample> {
         let width = if coarse { STEPS_PER_COARSE } else { 1 };
         let histories = services.into_iter().filter_map(|id| self.services.get(&id));
         let mut totals = Vec::new();
-        for (step, sum) in histories.flat_map(|it| if coarse { &it.coarse.0 } else { &it.fine.0 }) {
+        let rings = histories.map(|history| match (coarse, peaks) {
+            (false, _) => &history.fine,
+            (true, false) => &history.coarse,
+            (true, true) => &history.peaks,
+        });
+        for (step, sum) in rings.flat_map(|ring| &ring.0) {
             let age = (self.step / width - step) as usize;
             // The latest coarse step is incomplete.
             let count = if age == 0 { self.step % width + 1 } else { width };
             totals.resize(totals.len().max(age + 1), UsageSample::default());
-            totals[age].add_divided(*sum, count as f32);
+            totals[age].add_divided(*sum, if peaks { 1.0 } else { count as f32 });
         }
         totals
     }
 }
 
 impl Ring {
-    fn add(&mut self, step: u32, sample: UsageSample) {
-        if let Some((_, sum)) = self.0.back_mut().filter(|(last, _)| *last == step) {
-            return sum.add_divided(sample, 1.0);
+    /// Returns the value of the latest step, which it begins if it is new.
+    fn at(&mut self, step: u32) -> &mut UsageSample {
+        if self.0.back().is_none_or(|(last, _)| *last != step) {
+            if self.0.len() == self.0.capacity() {
+                self.0.reserve_exact(RING_GROWTH);
+            }
+            self.0.push_back((step, UsageSample::default()));
         }
-        if self.0.len() == self.0.capacity() {
-            self.0.reserve_exact(RING_GROWTH);
-        }
-        self.0.push_back((step, sample));
+        let last = self.0.len() - 1;
+        &mut self.0[last].1
     }
 
     fn expire(&mut self, now: u32, length: u32) {
@@ -116,6 +127,13 @@ impl Ring {
 }
 
 impl UsageSample {
+    fn raise_to(&mut self, other: Self) {
+        self.cpus = self.cpus.max(other.cpus);
+        self.memory_bytes = self.memory_bytes.max(other.memory_bytes);
+        self.requests_per_second = self.requests_per_second.max(other.requests_per_second);
+        self.errors_per_second = self.errors_per_second.max(other.errors_per_second);
+    }
+
     fn add_divided(&mut self, other: Self, divisor: f32) {
         self.cpus += other.cpus / divisor;
         self.memory_bytes += other.memory_bytes / divisor;
@@ -164,7 +182,7 @@ mod tests {
 
     fn cpus(history: &UsageHistory, services: &[ServiceId], coarse: bool) -> Vec<f32> {
         history
-            .totals(services.to_vec(), coarse)
+            .totals(services.to_vec(), coarse, false)
             .iter()
             .map(|sample| sample.cpus)
             .collect()
@@ -180,12 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn coarse_steps_are_averages() {
+    fn coarse_steps_have_averages_and_peaks() {
         let (mut history, ids) = (UsageHistory::new(59), services(1));
         record(&mut history, 30, &ids, 4.0);
         record(&mut history, 30, &[], 0.0);
         record(&mut history, 2, &ids, 3.0);
         assert_eq!(cpus(&history, &ids, true), [3.0, 2.0]);
+        let peaks = history.totals(ids, true, true);
+        assert_eq!(Vec::from_iter(peaks.iter().map(|sample| sample.cpus)), [3.0, 4.0]);
     }
 
     #[test]

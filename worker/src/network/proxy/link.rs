@@ -106,7 +106,13 @@ impl ManagerLink {
                     serves_dashboard,
                     omits_routes,
                     ordering,
+                    closed,
+                    stopped,
                 })) => {
+                    let closed = closed
+                        .into_iter()
+                        .map(|(name, stack)| Ok((name, stack.try_into()?)));
+                    let closed = closed.collect::<Result<_, shoal_api::convert::Malformed>>()?;
                     let serving = |settings| {
                         ProxyRole::Serving(Arc::new(ProxyConfig {
                             settings,
@@ -116,6 +122,8 @@ impl ManagerLink {
                             dashboard_host,
                             serves_dashboard,
                             omits_routes,
+                            closed,
+                            stopped: stopped.iter().filter_map(|id| id.parse().ok()).collect(),
                         }))
                     };
                     self.role.send_replace(

@@ -47,6 +47,7 @@ impl TaskStreams {
 fn filter(options: &v1::LogOptions) -> Result<LogFilter, PatternError> {
     Ok(LogFilter {
         pattern: options.grep.as_deref().map(log_pattern).transpose()?,
+        context: options.context.min(shoal_core::MAX_LOG_CONTEXT) as usize,
         until: options.until.map(to_system_time),
         stream: match (options.stdout, options.stderr) {
             (true, false) => Some(LogStream::Stdout),

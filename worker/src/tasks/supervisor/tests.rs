@@ -218,10 +218,6 @@ impl TaskRuntime for FakeRuntime {
     async fn logged(&self) -> Vec<ContainerId> {
         self.state.lock().unwrap().logged.clone()
     }
-    async fn orphaned_log_sizes(&self) -> BTreeMap<ContainerId, u64> {
-        BTreeMap::new()
-    }
-    async fn remove_logs(&self, _: &ContainerId) {}
 }
 
 struct Rig {

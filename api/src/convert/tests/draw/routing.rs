@@ -53,6 +53,7 @@ impl ValueGen {
                 rate_interval: self.maybe(Self::duration),
                 rate_burst: self.maybe(Self::number_u32),
                 max_body: self.maybe(Self::number).map(Bytes),
+                error_page: self.maybe(Self::text),
             },
         }
     }
@@ -126,11 +127,11 @@ impl ValueGen {
     }
 
     pub(super) fn alert_receiver(&mut self) -> AlertReceiver {
-        use AlertFormat::{Heartbeat, Json, Mail, Ntfy, Slack};
+        use AlertFormat::{Discord, Heartbeat, Json, Mail, Ntfy, Slack, Teams};
         AlertReceiver {
             spec: AlertSpec {
                 url: SecretText(self.text()),
-                format: self.pick(&[Json, Slack, Ntfy, Mail, Heartbeat]),
+                format: self.pick(&[Json, Slack, Ntfy, Mail, Heartbeat, Discord, Teams]),
                 mail_from: self.text(),
                 mail_to: self.list(Self::text),
             },

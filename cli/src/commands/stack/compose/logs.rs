@@ -92,6 +92,7 @@ pub(super) async fn run(mut destination: Destination, args: LogsArgs) -> Result<
     let view = LogView {
         is_shown: &is_shown,
         hidden_tasks: hidden.into_iter().collect(),
+        has_earlier_tasks: false,
         prefix: args.style.prefix(&destination.stack),
     };
     let logs = StackLogs::new(
@@ -140,6 +141,7 @@ pub(in crate::commands::stack) async fn follow<T>(
     let view = LogView {
         is_shown: &is_shown,
         hidden_tasks: Default::default(),
+        has_earlier_tasks: true,
         prefix,
     };
     let options = LogOptions::following(up.started_at, args.timestamps);

@@ -2,6 +2,7 @@
 
 import { redraw } from "../redraw.js";
 import { follow } from "./calls.js";
+import { refreshVerdicts } from "./verdicts.js";
 
 /** @type {api.Kind[]} */
 const KINDS = [
@@ -112,6 +113,7 @@ export function watchCluster() {
       for (const { kind, object } of events?.events ?? []) next.apply(object, kind === "EVENT_KIND_REMOVED");
       if (snapshotEnd) [cluster, next.isLoaded] = [next, true];
       if (next.isLoaded) redraw();
+      refreshVerdicts();
     },
     (error) => {
       next = new ClusterState();

@@ -3,6 +3,7 @@
 import { redraw } from "../redraw.js";
 import { call, receive, setSocket } from "./calls.js";
 import { forgetCluster, watchCluster } from "./cluster.js";
+import { watchVerdicts } from "./verdicts.js";
 
 /** Unlike a cookie, local storage is not shared with the other ports of a host. */
 const TOKEN_KEY = "shoal.token";
@@ -102,6 +103,7 @@ async function start(socket, issued, closed) {
   }
   const identities = Promise.all([call("Users/WhoAmI", {}, closed), call("Control/Version", {}, closed)]);
   closed.addEventListener("abort", watchCluster());
+  watchVerdicts(closed);
   try {
     [session.user, session.manager] = await identities;
     backoff = MIN_BACKOFF_MS;

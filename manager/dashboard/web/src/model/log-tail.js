@@ -1,8 +1,7 @@
 // Follows a log, and keeps its newest lines in the order of their times.
 
 import { fromBase64 } from "../api/base64.js";
-import { DISCONNECTED, follow } from "../api/calls.js";
-import { cluster } from "../api/cluster.js";
+import { DISCONNECTED, follow, stream } from "../api/calls.js";
 import { slotName } from "./status.js";
 
 /** Together, these two limit the memory of a log. */
@@ -21,12 +20,20 @@ const decoder = new TextDecoder();
 /** @typedef {{lines: Line[], notices: string[], error?: api.ErrorDetails}} Tail */
 
 /**
- * Returns a function that stops following.
- * @param {api.Service} service
- * @param {api.LogsRequest} request
+ * Names the origin of a batch. Among several services, it has the service's name.
+ * @param {api.TaskLines} batch @param {boolean} hasService
+ */
+export function sourceOf({ slot, serviceName, nodeName }, hasService) {
+  const task = [hasService && serviceName, slot?.replica && slotName(slot)].filter(Boolean).join(".");
+  return task ? `${task}@${nodeName}` : `${nodeName}`;
+}
+
+/**
+ * Returns a function that stops following. A request with an end in time is read once.
+ * @param {api.LogsRequest[]} requests
  * @param {(tail: Tail) => void} onChange
  */
-export function followLog(service, request, onChange) {
+export function followLog(requests, onChange) {
   /** @type {Tail} */
   const tail = { lines: [], notices: [] };
   /** @type {Map<string, api.LogCursor>} */
@@ -39,10 +46,11 @@ export function followLog(service, request, onChange) {
   /** @param {api.LogsResponse} response */
   const onMessage = ({ lines: batch, notice }) => {
     [isDirty, tail.error] = [true, undefined];
-    if (notice?.message) tail.notices = [...new Set([...tail.notices, notice.message])].slice(-MAX_NOTICES);
+    if (notice?.message)
+      tail.notices = [...new Set([...tail.notices, `Node ${notice.node}: ${notice.message}`])].slice(-MAX_NOTICES);
     if (!batch) return;
     if (batch.cursor) cursors.set(batch.task, batch.cursor);
-    const source = batch.slot?.replica ? `${slotName(batch.slot)}@${batch.nodeName}` : `${batch.nodeName}`;
+    const source = sourceOf(batch, requests.length > 1);
     for (const { wall = "0", data, stdio } of batch.lines?.slice(-MAX_LINES) ?? []) {
       pending.push({ key: ++lastKey, wall, source, text: decode(data), isStderr: stdio === "STDIO_STDERR" });
     }
@@ -51,8 +59,6 @@ export function followLog(service, request, onChange) {
 
   const flush = () => {
     if (!isDirty) return;
-    const tasks = new Set(cluster.tasksOf(service).map((task) => task.id));
-    for (const id of cursors.keys()) if (!tasks.has(id)) cursors.delete(id);
     if (pending.length > 0) {
       tail.lines = [...tail.lines, ...pending].sort((a, b) => Number(a.wall) - Number(b.wall)).slice(-MAX_LINES);
     }
@@ -62,17 +68,19 @@ export function followLog(service, request, onChange) {
   };
 
   const timer = setInterval(flush, FLUSH_MS);
-  const stop = follow(
-    "Logs/Stream",
-    () => ({ ...request, includeRemoved: true, cursors: Object.fromEntries(cursors) }),
-    onMessage,
-    (error) => {
-      [isDirty, tail.error] = [true, error === DISCONNECTED ? undefined : error];
-    },
-  );
+  /** @param {api.ErrorDetails} [error] */
+  const onEnd = (error) => {
+    [isDirty, tail.error] = [true, error === DISCONNECTED ? undefined : error];
+  };
+  const stops = requests.map((request) => {
+    const next = () => ({ ...request, includeRemoved: true, cursors: Object.fromEntries(cursors) });
+    return request.options?.until
+      ? stream("Logs/Stream", next(), onMessage, onEnd).cancel
+      : follow("Logs/Stream", next, onMessage, onEnd);
+  });
   return () => {
     clearInterval(timer);
-    stop();
+    stops.forEach((stop) => stop());
   };
 }
 

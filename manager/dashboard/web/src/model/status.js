@@ -1,4 +1,4 @@
-// The states of tasks, nodes and backups, as a label and a colour.
+// The states of tasks and backups, as a label and a colour.
 
 import { cluster } from "../api/cluster.js";
 import { enumLabel } from "../format.js";
@@ -65,14 +65,6 @@ export function taskStatus(task) {
   if (BLOCKING_WAITS.includes(task.wait?.code)) return status("warn", label);
   if (isRunning(task)) return status("good", label);
   return task.restarts?.streak ? status("warn", "Restarting") : status("busy", label);
-}
-
-/** @param {api.Node} node */
-export function nodeStatus({ spec, status: { state, avoided } }) {
-  if (avoided) return status("bad", "Unhealthy");
-  if (state !== "NODE_STATE_READY") return status(state === "NODE_STATE_DOWN" ? "bad" : "warn", enumLabel(state));
-  if (spec.availability === "AVAILABILITY_DRAIN") return status("idle", "Drained");
-  return spec.availability === "AVAILABILITY_PAUSE" ? status("idle", "Paused") : status("good", "Ready");
 }
 
 /** @param {api.Node} node @param {api.ListNodesResponse | undefined} list */

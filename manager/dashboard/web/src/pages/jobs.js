@@ -1,9 +1,10 @@
 // Jobs and their runs.
 
 import { cluster } from "../api/cluster.js";
+import { verdictOf } from "../api/verdicts.js";
 import { duration, enumLabel, millis } from "../format.js";
 import { serviceActions } from "../model/actions.js";
-import { isJob, serviceHealth } from "../model/health.js";
+import { isJob } from "../model/health.js";
 import { status } from "../model/status.js";
 import { serviceHref } from "../router.js";
 import { actionButtons } from "../ui/action-dialog.js";
@@ -37,7 +38,7 @@ export function jobTable(title, services) {
     empty: ["No jobs", "A job is a service with `deploy.mode: replicated-job`."],
     columns: [
       { title: "Job", value: (job) => job.spec.name, cell: (job) => link(serviceHref(job), job.spec.name) },
-      statusColumn(serviceHealth),
+      statusColumn(verdictOf),
       { title: "Schedule", cell: (job) => mono(cronText(job.spec.automation?.schedule?.cron)) ?? "On request" },
       ageColumn("Last run", (job) => lastRun(job)?.startedAt),
       { title: "Result", value: (job) => enumLabel(lastRun(job)?.state) },

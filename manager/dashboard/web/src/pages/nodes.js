@@ -3,9 +3,10 @@
 import { h } from "preact";
 import { cluster } from "../api/cluster.js";
 import { useNodes, useUsage } from "../api/queries.js";
+import { verdictOf } from "../api/verdicts.js";
 import { bytes, plural } from "../format.js";
 import { nodeActions } from "../model/actions.js";
-import { networkProblems, nodeRole, nodeStatus } from "../model/status.js";
+import { networkProblems, nodeRole } from "../model/status.js";
 import { actionButtons } from "../ui/action-dialog.js";
 import { statusColumn, usageColumns } from "../ui/columns.js";
 import {
@@ -36,7 +37,7 @@ export function Nodes() {
     empty: ["No nodes"],
     columns: [
       { title: "Node", value: (node) => cluster.nodeName(node.id), cell: (node) => nodeLink(node.id) },
-      statusColumn(nodeStatus),
+      statusColumn(verdictOf),
       { title: "Role", value: (node) => nodeRole(node, list.data) },
       { title: "Address", minor: true, value: (node) => node.description?.address },
       { title: "Version", minor: true, value: (node) => node.description?.engineVersion },
@@ -79,7 +80,7 @@ export function Node({ name: id }) {
   return [
     pageHeader(cluster.nodeName(id), {
       parent: "nodes",
-      status: nodeStatus(node),
+      status: verdictOf(node),
       summary: nodeRole(node, list.data),
       actions: actionButtons(nodeActions(node)),
     }),

@@ -4,8 +4,8 @@ import { h } from "preact";
 import { useState } from "preact/hooks";
 import { cluster } from "../api/cluster.js";
 import { POLL_MS, useNodes, useQuery, useUsage } from "../api/queries.js";
+import { verdictOf } from "../api/verdicts.js";
 import { bytes, capitalize, cpu, plural } from "../format.js";
-import { serviceHealth, totalHealth } from "../model/health.js";
 import { status } from "../model/status.js";
 import { href, serviceHref } from "../router.js";
 import { badge, card, link, pageHeader, prose } from "../ui/elements.js";
@@ -61,6 +61,7 @@ function describe({ object = "", name = "", kind = "", cause, nextStep }) {
   /** @type {Record<string, string>} */
   const links = {
     service: href("services", name),
+    stack: href("stacks", name),
     volume: href("volumes", name),
     node: href("nodes"),
     route: href("routes"),
@@ -72,7 +73,7 @@ function describe({ object = "", name = "", kind = "", cause, nextStep }) {
 /** @returns {Problem[]} */
 function inProgress() {
   return cluster.listedServices().flatMap((service) => {
-    const health = serviceHealth(service);
+    const health = verdictOf(service);
     const detail = `${health.running} of ${health.desired} running`;
     return health.tone === "busy" ? [{ ...health, name: service.spec.name, link: serviceHref(service), detail }] : [];
   });
@@ -82,7 +83,11 @@ function inProgress() {
 function totals(usage) {
   const nodes = [...cluster.nodes.values()];
   const ready = nodes.filter((node) => node.status.state === "NODE_STATE_READY");
-  const { running, desired } = totalHealth([...cluster.services.values()]);
+  const verdicts = [...cluster.services.values()].map(verdictOf);
+  const [running, desired] = [
+    verdicts.map((verdict) => verdict.running),
+    verdicts.map((verdict) => verdict.desired),
+  ].map((counts) => counts.reduce((sum, count) => sum + count, 0));
   const used = usage && totalUsage(Object.values(usage.nodes ?? {}));
   /** @param {keyof api.Resources} key */
   const capacity = (key) => ready.reduce((sum, node) => sum + Number(node.description?.resources?.[key] ?? 0), 0);

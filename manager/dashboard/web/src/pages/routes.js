@@ -7,6 +7,7 @@ import { status } from "../model/status.js";
 import { href } from "../router.js";
 import { statusColumn } from "../ui/columns.js";
 import { link, meter, notice, pageHeader } from "../ui/elements.js";
+import { html } from "../ui/html.js";
 import { table } from "../ui/table.js";
 
 export function Routes() {
@@ -37,7 +38,7 @@ function RouteTable({ names }) {
     filter: !names,
     empty: ["No routes", "Add `x-shoal.routes` to a service in its compose file."],
     columns: [
-      { title: "Route", value: address },
+      { title: "Route", value: address, cell: (summary) => routeLink(summary, data?.settings) },
       statusColumn(certificateStatus, "Certificate"),
       {
         title: "Service",
@@ -62,10 +63,25 @@ function RouteTable({ names }) {
 /** @param {api.RouteSummary} summary */
 const address = ({ route }) => `${route.host}${route.path ?? ""}`;
 
+/**
+ * Links a route to its site. A wildcard has no address.
+ * @param {api.RouteSummary} summary @param {api.RoutingSettings} settings
+ */
+function routeLink(summary, { httpPort = 80, httpsPort = 443 } = {}) {
+  const { host = "*", path = "" } = summary.route;
+  if (host.startsWith("*")) return address(summary);
+  const origin = isPlain(summary.route) ? `http://${host}:${httpPort}` : `https://${host}:${httpsPort}`;
+  return html`<a href=${origin + path} target="_blank" rel="noreferrer">${address(summary)}</a>`;
+}
+
+/** @param {api.HttpRoute} route */
+const isPlain = ({ tls, host }) => tls === "off" || `.${host}`.endsWith(".localhost");
+
 /** @param {api.RouteSummary} summary */
-function detail({ route, certificate }) {
+function detail({ route, certificate, inMaintenance }) {
   const basic = route.basicAuth ?? route.basicAuthUsers;
   return [
+    inMaintenance && "In maintenance",
     basic && "Basic authentication",
     route.forwardAuth && "Forward authentication",
     route.sticky && "Sticky",
@@ -82,6 +98,5 @@ function certificateStatus({ route, certificate: { issued, error } = {} }) {
     return left > 0 ? status(error ? "warn" : "good", `Valid for ${duration(left)}`) : status("bad", "Expired");
   }
   if (error) return status("bad", "Failed");
-  const isPlain = route.tls === "off" || `.${route.host}`.endsWith(".localhost");
-  return status("idle", isPlain ? "Plain HTTP" : "Self-signed");
+  return status("idle", isPlain(route) ? "Plain HTTP" : "Self-signed");
 }

@@ -3,7 +3,8 @@
 import { h } from "preact";
 import { cluster } from "../api/cluster.js";
 import { useUsage } from "../api/queries.js";
-import { modeName, serviceHealth } from "../model/health.js";
+import { verdictOf } from "../api/verdicts.js";
+import { imageName, modeName } from "../model/health.js";
 import { serviceHref } from "../router.js";
 import { statusColumn, usageColumns } from "../ui/columns.js";
 import { link, mono, pageHeader, replicas } from "../ui/elements.js";
@@ -32,11 +33,11 @@ export function ServiceTable({ title, services }) {
         value: ({ spec }) => spec.name,
         cell: (service) => link(serviceHref(service), service.spec.name),
       },
-      statusColumn(serviceHealth),
+      statusColumn(verdictOf),
       {
         title: "Tasks",
-        value: (service) => serviceHealth(service).running,
-        cell: (service) => replicas(serviceHealth(service)),
+        value: (service) => verdictOf(service).running,
+        cell: (service) => replicas(verdictOf(service)),
       },
       { title: "Mode", minor: true, value: modeName },
       {
@@ -44,7 +45,7 @@ export function ServiceTable({ title, services }) {
         kind: "text",
         minor: true,
         value: ({ spec }) => spec.task?.container?.image,
-        cell: ({ spec }) => mono(spec.task?.container?.image),
+        cell: ({ spec }) => mono(imageName(spec.task?.container?.image)),
       },
       ...usageColumns(usage?.services),
     ],

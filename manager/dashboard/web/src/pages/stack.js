@@ -4,9 +4,10 @@ import { h } from "preact";
 import { cluster } from "../api/cluster.js";
 import { useQuery } from "../api/queries.js";
 import { canOperate } from "../api/session.js";
+import { verdictOf } from "../api/verdicts.js";
 import { plural, relativeTime } from "../format.js";
 import { rollBackStack } from "../model/actions.js";
-import { isJob, totalHealth } from "../model/health.js";
+import { isJob } from "../model/health.js";
 import { status } from "../model/status.js";
 import { href } from "../router.js";
 import { actionButtons } from "../ui/action-dialog.js";
@@ -16,19 +17,27 @@ import { Graphs } from "../ui/graphs.js";
 import { table } from "../ui/table.js";
 import { jobTable } from "./jobs.js";
 import { routesOf } from "./routes.js";
+import { StackLogs } from "./service/logs.js";
 import { ServiceTable } from "./services.js";
+import { Timeline } from "./timeline.js";
 
 /** @param {import("../pages.js").PageProps} props */
-export function Stack({ name, tab = "summary" }) {
+export function Stack({ name, tab = "summary", task }) {
   const stack = [...cluster.stacks.values()].find(({ spec }) => spec.name === name);
   if (!stack) return notFound("stack", name);
   const services = cluster.listedServices().filter((service) => service.stack === stack.id);
-  const summary = `${plural(services.length, "service")} · revision ${stack.revision} · deployed ${relativeTime(stack.meta.updatedAt)}`;
+  const summary = `${plural(services.length, "service")} · revision ${stack.revision} · deployed ${relativeTime(stack.deployedAt ?? stack.meta.updatedAt)}`;
+  /** @type {Record<string, import("preact").ComponentChildren>} */
+  const others = {
+    timeline: h(Timeline, { target: { stack: stack.id } }),
+    logs: h(StackLogs, { name, services, place: task }),
+    revisions: h(Revisions, { stack }),
+  };
   return [
-    pageHeader(name, { parent: "stacks", status: totalHealth(services), summary }),
-    tabs(href("stacks", name), ["summary", "revisions"], tab),
-    tab === "revisions"
-      ? h(Revisions, { stack })
+    pageHeader(name, { parent: "stacks", status: verdictOf(stack), summary }),
+    tabs(href("stacks", name), ["summary", ...Object.keys(others)], tab),
+    Object.hasOwn(others, tab)
+      ? others[tab]
       : [
           h(Graphs, { target: { stack: stack.id }, services }),
           h(ServiceTable, { title: "Services", services }),

@@ -2,7 +2,7 @@
 
 import { cluster } from "../api/cluster.js";
 import { useUsage } from "../api/queries.js";
-import { totalHealth } from "../model/health.js";
+import { verdictOf } from "../api/verdicts.js";
 import { ageColumn, statusColumn, usageColumns } from "../ui/columns.js";
 import { pageHeader, replicas, stackLink } from "../ui/elements.js";
 import { table } from "../ui/table.js";
@@ -20,7 +20,7 @@ export function stackTable(title, usage, pageSize) {
   const rows = [...cluster.stacks.values()].map((stack) => {
     const services = byStack.get(stack.id) ?? [];
     const used = totalUsage(services.map(({ id }) => usage?.services?.[id] ?? {}));
-    return { ...stack, services, used, health: totalHealth(services) };
+    return { ...stack, services, used, health: verdictOf(stack) };
   });
   return table({
     title,
@@ -36,7 +36,7 @@ export function stackTable(title, usage, pageSize) {
       { title: "Tasks", value: (stack) => stack.health.running, cell: (stack) => replicas(stack.health) },
       { title: "Services", kind: "number", value: (stack) => stack.services.length },
       ...usageColumns(usage && Object.fromEntries(rows.map(({ id, used }) => [id, used]))),
-      ageColumn("Deployed", (stack) => stack.meta.updatedAt),
+      ageColumn("Deployed", (stack) => stack.deployedAt ?? stack.meta.updatedAt),
     ],
   });
 }

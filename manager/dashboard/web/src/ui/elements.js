@@ -53,7 +53,7 @@ export const meter = (share, tone, text) => html`
     <span>${text}</span>
   </span>`;
 
-/** @param {import("../model/health.js").Health} health */
+/** @param {import("../api/verdicts.js").Health} health */
 export const replicas = ({ running, desired, tone }) => meter(running / desired, tone, `${running}/${desired}`);
 
 /**

@@ -1,8 +1,9 @@
 // The map of nodes with their tasks.
 
 import { cluster } from "../api/cluster.js";
+import { verdictOf } from "../api/verdicts.js";
 import { bytes, compareText, cpu, plural } from "../format.js";
-import { isLive, nodeRole, nodeStatus, taskName, taskStatus, TONES, urgency } from "../model/status.js";
+import { isLive, nodeRole, taskName, taskStatus, TONES, urgency } from "../model/status.js";
 import { href, serviceHref } from "../router.js";
 import { badge, card, link, meter, nodeLink } from "./elements.js";
 import { html } from "./html.js";
@@ -42,7 +43,7 @@ export function nodeMap(list, usage) {
   const nodes = [...cluster.nodes.values()]
     .sort(
       (a, b) =>
-        urgency(nodeStatus(a)) - urgency(nodeStatus(b)) || compareText(cluster.nodeName(a.id), cluster.nodeName(b.id)),
+        urgency(verdictOf(a)) - urgency(verdictOf(b)) || compareText(cluster.nodeName(a.id), cluster.nodeName(b.id)),
     )
     .slice(0, MAX_NODES);
   const hasNames = nodes.every(({ id }) => (byNode.get(id)?.length ?? 0) <= MAX_NAMED);
@@ -52,7 +53,7 @@ export function nodeMap(list, usage) {
     const meters = used ? nodeMeters(node, used) : { cpu: "–", memory: "–" };
     return html`
       <article key=${node.id}>
-        <header><h3>${nodeLink(node.id)}</h3>${badge(nodeStatus(node))}</header>
+        <header><h3>${nodeLink(node.id)}</h3>${badge(verdictOf(node))}</header>
         <p class="muted">${nodeRole(node, list)} · ${plural(tasks.length, "task")}</p>
         <dl><dt>CPU</dt><dd>${meters.cpu}</dd><dt>Memory</dt><dd>${meters.memory}</dd></dl>
         <div class="tasks">

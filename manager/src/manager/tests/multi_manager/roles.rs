@@ -207,10 +207,10 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         | "RunService" | "ServiceWhy" | "PauseUpdate" | "Promote" | "GetNetwork" | "RemoveNetwork" => {
             json!({"reference": name})
         }
-        "GetStack" | "StackHistory" | "RemoveStack" => json!({"reference": stack}),
+        "GetStack" | "StackHistory" | "RemoveStack" | "SetMaintenance" => json!({"reference": stack}),
         "RollbackStack" => json!({"reference": stack, "plan": true}),
         "GetPayload" | "UpdatePayload" | "RemovePayload" => json!({"reference": name, "kind": kind}),
-        "Stream" | "GetUsage" => json!({"service": name}),
+        "Stream" | "GetUsage" | "GetTimeline" => json!({"service": name}),
         "GetUsageHistory" => json!({"stack": stack, "seconds": 60}),
         "ChangeJob" => json!({"reference": name, "action": "JOB_ACTION_RUN"}),
         "ScaleServices" => json!({"scales": [{"reference": name, "replicas": 1}]}),
@@ -243,8 +243,8 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         }
         "Events" => json!({"since": 0, "until": crate::driver::wall_now().0}),
         "ListServices" | "ListStacks" | "ListNetworks" | "ListTasks" | "ListNodes" | "ListRoutes"
-        | "AwaitOperation" | "ListProblems" | "ListVolumes" | "Version" | "WhoAmI" | "CreateLoginCode"
-        | "Logout" | "Tunnel" => {
+        | "AwaitOperation" | "ListProblems" | "ListVerdicts" | "ListVolumes" | "Version" | "WhoAmI"
+        | "CreateLoginCode" | "Logout" | "Tunnel" => {
             json!({})
         }
         other => panic!("add a request for {other}"),

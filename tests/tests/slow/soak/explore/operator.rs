@@ -131,7 +131,7 @@ impl<'a> Operator<'a> {
             .map(|writer| writer.ledger().acknowledged_count());
         Ok(format!(
             "passed with {} acknowledged records, {} restored backups, {} aimed faults, \
-             and {} services and {} connections kept through faults; visitors failed for at most {:.1?}",
+             and {} services and {} connections kept through faults; {}",
             records.sum::<usize>(),
             self.model.backups.len(),
             self.aimed_faults,
@@ -160,6 +160,7 @@ impl<'a> Operator<'a> {
             Action::Rollback(index) => self.roll_back(role, index),
             Action::Scale(replicas) => self.scale(role, service, replicas),
             Action::StopAndStart => self.stop_and_start(role, service),
+            Action::Maintain => self.maintain(role),
             Action::Prune => self.prune(role),
             Action::Backup(consistency) => self.back_up(role, service, consistency),
             Action::Restore(kind) => self.restore(role, service, kind),

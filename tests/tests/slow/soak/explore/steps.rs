@@ -38,6 +38,8 @@ pub(super) enum Action {
     Scale(usize),
     /// Stops a service with `compose stop`, and starts it again.
     StopAndStart,
+    /// Turns the stack's maintenance on and off.
+    Maintain,
     Prune,
     /// Backs up with this `--consistency`.
     Backup(&'static str),
@@ -109,7 +111,7 @@ enum Target {
 
 /// Each action with its name in a script, its target and its relative frequency. A second row for an action favours some
 /// of its targets.
-const ACTIONS: [(Action, &str, Target, usize); 38] = [
+const ACTIONS: [(Action, &str, Target, usize); 39] = [
     (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
     (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
     (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
@@ -143,6 +145,7 @@ const ACTIONS: [(Action, &str, Target, usize); 38] = [
     (Action::Scale(1), "scale-to-1", Target::Any, 1),
     (Action::Scale(3), "scale-to-3", Target::Stateless, 2),
     (Action::StopAndStart, "stop-and-start", Target::Any, 2),
+    (Action::Maintain, "maintain", Target::Nothing, 2),
     (Action::Prune, "prune", Target::Nothing, 3),
     (Action::Backup("pause"), "backup", Target::Stateful, 2),
     (Action::Backup("stop"), "backup-stopped", Target::Stateful, 1),

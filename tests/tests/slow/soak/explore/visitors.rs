@@ -4,6 +4,7 @@
 
 use super::{
     operator::Operator,
+    project::{DATABASE, STACK},
     steps::{Cut, Role},
     testbed::{FLOATING, NODES, Outcome, Testbed, address},
     workload::{Page, lock},
@@ -37,8 +38,9 @@ pub(super) struct Visitor {
 struct Record {
     /// The service's current name.
     service: String,
-    /// The longest time for which the address has failed while a node has served the page.
+    /// The longest time for which the address has failed while a node has served the page, without and with a named cause.
     longest_lapse: Duration,
+    longest_explained: Duration,
     /// The output of `shoal status` during the first long lapse that it did not explain.
     unexplained: Option<String>,
 }
@@ -53,9 +55,9 @@ impl Visitor {
         let mut status = testbed.client.shoal_command(&["--context", "admin", "status"]);
         let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
-            let mut failing_since = None;
+            let mut lapse = None;
             while stopped.recv_timeout(VISIT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                visit(&net, &shared, &mut failing_since, &mut status);
+                visit(&net, &shared, &mut lapse, &mut status);
             }
         });
         Ok(Self {
@@ -69,8 +71,8 @@ impl Visitor {
         lock(&self.record).service = service;
     }
 
-    /// Returns the longest lapse so far, or an error if one has broken the rule.
-    pub(super) fn check(&self) -> Result<Duration> {
+    /// Returns the longest lapses without and with a named cause, or an error if one has broken the rule.
+    pub(super) fn check(&self) -> Result<(Duration, Duration)> {
         let record = lock(&self.record);
         ensure!(
             record.unexplained.is_none(),
@@ -79,7 +81,7 @@ impl Visitor {
             record.longest_lapse,
             record.unexplained.as_deref().unwrap_or_default()
         );
-        Ok(record.longest_lapse)
+        Ok((record.longest_lapse, record.longest_explained))
     }
 }
 
@@ -92,30 +94,46 @@ impl Drop for Visitor {
     }
 }
 
-fn visit(net: &Netns, record: &Mutex<Record>, failing_since: &mut Option<Instant>, status: &mut Command) {
+/// A time in which the address fails while a node serves the page.
+struct Lapse {
+    start: Instant,
+    /// Whether `shoal status` has named a cause during it.
+    is_explained: bool,
+}
+
+fn visit(net: &Netns, record: &Mutex<Record>, lapse: &mut Option<Lapse>, status: &mut Command) {
     let (start, service) = (Instant::now(), lock(record).service.clone());
     let serves = |address: &str| Page::fetch(net, address, &service).is_ok();
     if serves(FLOATING) || !(0..NODES.len()).any(|node| serves(&address(node))) {
-        *failing_since = None;
+        *lapse = None;
         return;
     }
-    let lapse = start - *failing_since.get_or_insert(start);
-    let report = (lapse > MAX_LAPSE).then(|| match status.output() {
+    let lapse = lapse.get_or_insert(Lapse {
+        start,
+        is_explained: false,
+    });
+    let report = match status.output() {
         Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
         Err(error) => error.to_string(),
-    });
-    let mut record = lock(record);
-    record.longest_lapse = record.longest_lapse.max(lapse);
-    if let Some(report) = report.filter(|report| !names_cause(report)) {
+    };
+    lapse.is_explained |= names_cause(&report, &service);
+    let (length, mut record) = (start - lapse.start, lock(record));
+    if lapse.is_explained {
+        record.longest_explained = record.longest_explained.max(length);
+        return;
+    }
+    record.longest_lapse = record.longest_lapse.max(length);
+    if length > MAX_LAPSE {
         record.unexplained.get_or_insert(report);
     }
 }
 
-/// Returns whether `shoal status` reports the address, or that no manager could move it.
-fn names_cause(report: &str) -> bool {
-    [FLOATING, "no manager could be reached"]
-        .iter()
-        .any(|cause| report.contains(cause))
+/// Returns whether `shoal status` reports the address, that the managers cannot reach the service's node, or that no
+/// manager could move the address.
+fn names_cause(report: &str, service: &str) -> bool {
+    let is_lost = report.contains(&format!("service {STACK}_{service}: replicas-missing"))
+        && report.contains("node-down");
+    is_lost || report.contains(FLOATING) || report.contains("no manager could be reached")
 }
 
 impl Operator<'_> {
@@ -156,11 +174,38 @@ impl Operator<'_> {
         Ok(Outcome::done())
     }
 
-    /// Checks what the visitors have seen, and returns their longest lapse.
-    pub(super) fn check_visitors(&self) -> Result<Duration> {
-        let mut visitors = self.visitors.values();
-        visitors.try_fold(Duration::ZERO, |longest, visitor| {
-            Ok(longest.max(visitor.check()?))
-        })
+    /// Checks what the visitors have seen, and describes their longest lapses.
+    pub(super) fn check_visitors(&self) -> Result<String> {
+        let (mut silent, mut explained) = (Duration::ZERO, Duration::ZERO);
+        for visitor in self.visitors.values() {
+            let longest = visitor.check()?;
+            (silent, explained) = (silent.max(longest.0), explained.max(longest.1));
+        }
+        Ok(format!(
+            "visitors failed for at most {silent:.1?}, or {explained:.1?} with a named cause"
+        ))
+    }
+
+    /// Closes the stack's routes and opens them again. Each command's success must hold on every node at once.
+    pub(super) fn maintain(&mut self, role: Role) -> Result<Outcome> {
+        self.repair()?;
+        let (testbed, mut outcome) = (&*self.testbed, Outcome::done());
+        let service = self.model.expected.compose_name(DATABASE);
+        for (verb, is_closed) in [("on", true), ("off", false)] {
+            outcome = testbed.run(role, &format!("stack maintenance {verb} {STACK}"))?;
+            ensure!(outcome.has_succeeded, "{outcome}");
+            for node in 0..NODES.len() {
+                let error = Page::fetch(&testbed.lan.net, &address(node), &service).err();
+                let is_refused = error
+                    .as_ref()
+                    .is_some_and(|error| error.to_string().contains("maintenance"));
+                ensure!(
+                    is_refused == is_closed,
+                    "after `{verb}`, {} answers {error:?}",
+                    NODES[node]
+                );
+            }
+        }
+        Ok(outcome)
     }
 }

@@ -100,6 +100,7 @@ fn ended(number: u32) -> TaskAssignment {
         wall: WallTime(0),
         started: None,
         reason: None,
+        oom_kills: 0,
     };
     TaskAssignment {
         awaits_report: false,

@@ -87,6 +87,7 @@ async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome
     let config = WorkerConfig {
         http_program: "shoal-http".into(),
         peers: None,
+        logs: Default::default(),
         events: Default::default(),
         start_reported: Default::default(),
         hostname: "example".to_owned(),

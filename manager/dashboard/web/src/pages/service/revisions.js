@@ -3,6 +3,7 @@
 import { useQuery } from "../../api/queries.js";
 import { canOperate } from "../../api/session.js";
 import { rollBack } from "../../model/actions.js";
+import { imageName } from "../../model/health.js";
 import { status } from "../../model/status.js";
 import { actionButtons } from "../../ui/action-dialog.js";
 import { ageColumn } from "../../ui/columns.js";
@@ -34,7 +35,7 @@ export function Revisions({ service }) {
             : number === data?.previous && badge(status("idle", "Previous")),
       },
       ageColumn("Created", (revision) => revision.meta?.createdAt),
-      { title: "Image", kind: "text", cell: (revision) => mono(revision.image) },
+      { title: "Image", kind: "text", cell: (revision) => mono(imageName(revision.image)) },
       { title: "Changes", kind: "text", cell: (revision) => tags(revision.changes) },
       {
         title: "",

@@ -3,8 +3,9 @@
 import { h } from "preact";
 import { cluster } from "../../api/cluster.js";
 import { POLL_MS, useQuery, useWhy } from "../../api/queries.js";
+import { verdictOf } from "../../api/verdicts.js";
 import { capitalize, duration, enumLabel, millis, plural, relativeTime } from "../../format.js";
-import { isPaused, isUpdating, serviceHealth } from "../../model/health.js";
+import { isPaused, isUpdating } from "../../model/health.js";
 import { isCanary, isLive, isRunning, needsAttention, slotName, status } from "../../model/status.js";
 import { badge, card, errorNotice, meter, prose } from "../../ui/elements.js";
 import { Graphs } from "../../ui/graphs.js";
@@ -20,7 +21,7 @@ import { routesOf } from "../routes.js";
 export function Summary({ service }) {
   return [
     service.update?.state !== "UPDATE_STATE_COMPLETED" && rollout(service),
-    needsAttention(serviceHealth(service)) && h(Reasons, { service }),
+    needsAttention(verdictOf(service)) && h(Reasons, { service }),
     service.spec.automation && h(Automation, { service }),
     service.spec.automation?.schedule && runTable(service),
     h(Graphs, { target: { service: service.id }, services: [service] }),
@@ -36,7 +37,7 @@ export function Summary({ service }) {
 export function rollout(service) {
   const { update, revision } = service;
   if (!update) return undefined;
-  const { desired } = serviceHealth(service);
+  const { desired } = verdictOf(service);
   const updated = cluster
     .tasksOf(service)
     .filter((task) => isLive(task) && isRunning(task) && task.revision === revision);
