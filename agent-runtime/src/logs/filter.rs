@@ -144,7 +144,11 @@ impl LineFilter {
         let Some(pattern) = &self.filter.pattern else {
             return true;
         };
-        let is_match = |text: &[u8]| pattern.is_match(text.strip_suffix(b"\n").unwrap_or(text));
+        let is_match = |text: &[u8]| {
+            // A terminal ends its lines with both characters.
+            let line = text.strip_suffix(b"\r\n").or_else(|| text.strip_suffix(b"\n"));
+            pattern.is_match(line.unwrap_or(text))
+        };
         match line.as_slice() {
             [whole] => is_match(&whole.text),
             parts => {

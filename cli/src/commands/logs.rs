@@ -43,7 +43,7 @@ pub(crate) struct LogOptions {
     /// Show logs until a timestamp or relative time
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, now()))]
     until: Option<WallTime>,
-    /// Only show lines that match a regular expression; --tail counts matching lines
+    /// Only show lines that match a regular expression; --tail counts matching lines and their context
     #[arg(long, value_name = "REGEX", value_parser = parse_pattern)]
     grep: Option<String>,
     /// Number of lines to show before and after each match
@@ -212,7 +212,10 @@ struct Notices(BTreeMap<String, String>);
 impl Notices {
     /// Returns the text to print, or `None` for a repetition.
     fn text(&mut self, notice: v1::LogNotice) -> Option<String> {
-        let text = format!("shoal: cannot read logs from {}: {}", notice.node, notice.message);
+        let text = match notice.task.is_empty() {
+            true => format!("shoal: warning: node {}: {}", notice.node, notice.message),
+            false => format!("shoal: cannot read logs from {}: {}", notice.node, notice.message),
+        };
         let previous = self.0.insert(notice.node, text.clone());
         (previous.as_ref() != Some(&text)).then_some(text)
     }

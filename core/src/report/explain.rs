@@ -134,6 +134,14 @@ pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceEx
         let (completed, open) = (completed(view, service), !reasons.is_empty());
         summary = job_summary(service, (desired, completed), open.then_some(summary));
     }
+    let is_looping = || {
+        super::problems::of_service(view, service, now)
+            .iter()
+            .any(|problem| problem.kind == "crash-loop")
+    };
+    if reasons.is_empty() && is_looping() {
+        summary.push_str(" for now, but in a crash loop");
+    }
     reasons.truncate(MAX_REASONS);
     ServiceExplanation {
         running,
@@ -345,14 +353,15 @@ fn describe_predecessor(view: &StoreView, task: &Task) -> Option<String> {
     })
 }
 
-/// Appends the most recent error among the earlier tasks, which is usually what the user is looking for.
+/// Appends the most recent error among the earlier tasks, unless another task has run since.
 fn with_failure<'t>(
     mut reason: WaitReason,
     tasks: impl DoubleEndedIterator<Item = &'t Arc<Task>>,
     task: &Task,
 ) -> WaitReason {
     let mut before = tasks.rev().skip_while(|old| old.id != task.id).skip(1);
-    if let Some(error) = before.find_map(|old| old.status.error.as_deref()) {
+    let last = before.find(|old| old.status.error.is_some() || old.status.has_run());
+    if let Some(error) = last.and_then(|old| old.status.error.as_deref()) {
         let separator = if reason.detail.is_empty() { "" } else { "; " };
         reason.detail = format!("{}{separator}the last task failed: {error}", reason.detail);
     }

@@ -27,7 +27,7 @@ struct TaskRun {
 }
 
 impl Entry {
-    /// Describes the requests since `wall` that got a status of 500 or higher.
+    /// Describes the requests that got a status of 500 or higher. The first was noticed at `wall`.
     pub(crate) fn failed_requests(wall: WallTime, errors: u64, requests: u64) -> Self {
         Self {
             wall,
@@ -39,17 +39,8 @@ impl Entry {
     }
 
     /// Describes the first of a series of failed probes. Their output may hold a password.
-    pub(crate) fn failed_check(posted: &PostedReport, exit_code: Option<i32>) -> Self {
-        let how = exit_code.map_or("could not run or timed out".to_owned(), |code| {
-            format!("exited with {code}")
-        });
-        Self::of_task(
-            posted,
-            clock::wall(),
-            "health",
-            &format!("a health check {how}"),
-            true,
-        )
+    pub(crate) fn failed_check(posted: &PostedReport) -> Self {
+        Self::of_task(posted, clock::wall(), "health", "a health check has failed", true)
     }
 
     /// Describes the kills that have raised the task's count to its present value.

@@ -175,11 +175,9 @@ impl Board {
     /// Stores a task's health log, which outlasts its container.
     pub fn post_health_log(&self, id: &TaskId, log: &HealthLog) {
         let mut state = self.state();
-        if let (1, Some(posted), Some((probe, _))) =
-            (log.failing_streak, state.tasks.get(id), log.probes.back())
-        {
+        if let (1, Some(posted)) = (log.failing_streak, state.tasks.get(id)) {
             self.history
-                .record(&posted.task.service, Entry::failed_check(posted, probe.exit_code));
+                .record(&posted.task.service, Entry::failed_check(posted));
         }
         let earlier = state.health_logs.get(id).map(|posted| posted.reference);
         let posted = PostedHealthLog {

@@ -35,6 +35,9 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 
+/// The exit code of a process that SIGKILL has ended.
+const KILLED_EXIT_CODE: i32 = 137;
+
 /// The resources that all task runners share.
 #[derive(Debug)]
 pub(crate) struct RunnerContext<R> {
@@ -229,6 +232,9 @@ impl<R: TaskRuntime> TaskRunner<R> {
         if matches!(input, Input::Ended { .. }) && self.shared.board.was_killed(&self.task.id) {
             self.machine.mark_killed();
         }
+        if let Input::Ended { exit, .. } = &mut input {
+            self.forgive_survived_kills(exit);
+        }
         if matches!(input, Input::Created(Ok(()))) {
             self.record_created();
         }
@@ -244,6 +250,16 @@ impl<R: TaskRuntime> TaskRunner<R> {
             self.shared.runtime.forget_payloads(&self.task.id);
         }
         self.perform(outputs).await;
+    }
+
+    /// Keeps a kill for memory that a replica has survived, and has reported, from being blamed for its own later exit.
+    fn forgive_survived_kills(&self, exit: &mut Exit) {
+        let has_survived = self
+            .shared
+            .board
+            .get(&self.task.id)
+            .is_some_and(|posted| posted.oom_kills > 0);
+        exit.oom_killed &= self.task.own || !has_survived || exit.code == KILLED_EXIT_CODE;
     }
 
     /// Waits until a task that is leaving gets no new connections, and has answered its routed requests.

@@ -21,11 +21,11 @@ const COLUMNS: &[Column] = &[
     Column::new("Time", "TIME"),
     Column::new("Event", "EVENT"),
     Column::new("Slot", "SLOT"),
+    Column::new("Task", "TASK"),
     Column::new("Node", "NODE"),
     Column::new("User", "USER"),
     Column::new("Commit", "COMMIT"),
     Column::new("Detail", "DETAIL"),
-    Column::hidden("Task", "TASK"),
     Column::hidden("Failure", "FAILURE"),
 ];
 
@@ -82,11 +82,11 @@ pub(super) async fn show(
             rfc3339(WallTime(entry.wall - entry.wall % 1_000_000_000)).into(),
             entry.kind.into(),
             slot.into(),
+            short_id(&entry.task, false).into(),
             entry.node.into(),
             entry.user.into(),
             entry.commit.into(),
             entry.detail.into(),
-            short_id(&entry.task, false).into(),
             entry.is_failure.into(),
         ]);
     }

@@ -46,7 +46,7 @@ impl LogReader {
                 // Its tasks report that.
                 Err(_) if has_task(&node.id) && node.status.state != NodeState::Ready => None,
                 Err(reason) => Some(format!(
-                    "{reason}, so the lines of earlier tasks there are missing"
+                    "{reason}, so any lines of earlier tasks there are missing"
                 )),
             };
             if let Some(message) = missing.filter(|_| !is_tail) {

@@ -27,7 +27,7 @@ fn logs_outlive_their_tasks_and_a_reboot_and_gaps_are_named() -> Result<()> {
     hosts[1].power_off()?;
     wait_for("Down", || said(&hosts[0], "node ls"))?;
     let partial = said(&hosts[0], "service logs app")?;
-    ensure!(partial.contains("logs from two"), "{partial}");
+    ensure!(partial.contains("node two: it is down"), "{partial}");
 
     hosts[1].start_daemon()?;
     wait_nodes(&hosts[0], 2)?;

@@ -136,7 +136,8 @@ fn the_deb_and_the_tarball_serve_a_site_on_debian_13_across_a_reboot() -> Result
             shoal --to {name} service create -qd --name web --init --limit-memory 32M --route shop.test:80,tls=off \
                 busybox:1 sh -c 'echo open >/index.html; exec httpd -f -h /'"
         );
-        expect(&laptop, &script, "is ready")?;
+        let journal = || machine.run("journalctl -u shoald -n 40").unwrap_or_default();
+        expect(&laptop, &script, "is ready").with_context(journal)?;
         let wait_served = || {
             until("the site", TIMEOUT, || {
                 ensure!(curl(&lan.net, address, "-f http://shop.test/")?.contains("open"));

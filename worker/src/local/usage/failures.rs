@@ -1,12 +1,13 @@
 //! Sums up a service's failed requests, so that a lasting fault adds one entry a minute to its timeline.
 
-use super::{ResponseCounts, STEP};
+use super::ResponseCounts;
 use crate::history::Entry;
 use shoal_core::model::{ServiceId, WallTime};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const MAX_PERIOD: Duration = Duration::from_secs(60);
+/// The time from the end of a period's first step to the end of its last, which makes a minute in all.
+const MAX_PERIOD: Duration = Duration::from_secs(55);
 
 /// The open period of each service whose requests fail.
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ impl FailedRequests {
             let (requests_before, errors_before) = before.get(service).copied().unwrap_or_default();
             if *errors > errors_before {
                 let period = self.0.entry(service.clone()).or_insert(Period {
-                    start: WallTime(now.0 - i64::try_from(STEP.as_nanos()).unwrap_or_default()),
+                    start: now,
                     last_failure: now,
                     requests: 0,
                     errors: 0,
@@ -71,8 +72,8 @@ mod tests {
         assert_eq!(
             Vec::from_iter(entries.map(|(_, entry)| entry)),
             [
-                Entry::failed_requests(at(0), 12, 120),
-                Entry::failed_requests(at(12), 2, 20)
+                Entry::failed_requests(at(1), 12, 120),
+                Entry::failed_requests(at(13), 2, 20)
             ]
         );
     }
