@@ -66,10 +66,9 @@ fn mount_with_fsconfig(
 /// Adds a layer by descriptor (Linux 6.13), which has no path length limit, or else by path (Linux 6.7).
 fn add_lower(context: &OwnedFd, lower: &Path) -> Result<(), Errno> {
     let opened = open_layer(lower)?;
-    match fsconfig_set_fd(context, "lowerdir+", opened.as_fd()) {
-        Err(Errno::INVAL | Errno::OPNOTSUPP) => fsconfig_set_string(context, "lowerdir+", lower),
-        other => other,
-    }
+    // Older kernels fail in several ways. Debian 13's answers EBADF, because the descriptor has `O_PATH`.
+    fsconfig_set_fd(context, "lowerdir+", opened.as_fd())
+        .or_else(|_older| fsconfig_set_string(context, "lowerdir+", lower))
 }
 
 fn open_layer(path: &Path) -> Result<OwnedFd, Errno> {
