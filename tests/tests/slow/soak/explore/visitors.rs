@@ -194,15 +194,14 @@ impl Operator<'_> {
         for (verb, is_closed) in [("on", true), ("off", false)] {
             outcome = testbed.run(role, &format!("stack maintenance {verb} {STACK}"))?;
             ensure!(outcome.has_succeeded, "{outcome}");
-            for node in 0..NODES.len() {
+            for (node, name) in NODES.iter().enumerate() {
                 let error = Page::fetch(&testbed.lan.net, &address(node), &service).err();
                 let is_refused = error
                     .as_ref()
                     .is_some_and(|error| error.to_string().contains("maintenance"));
                 ensure!(
                     is_refused == is_closed,
-                    "after `{verb}`, {} answers {error:?}",
-                    NODES[node]
+                    "after `{verb}`, {name} answers {error:?}"
                 );
             }
         }
