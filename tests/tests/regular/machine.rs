@@ -104,19 +104,14 @@ fn missing_cgroup_controller_is_reported() -> Result<()> {
         "sleep",
         "1000",
     ])?;
+    host.wait_running("a", 1)?;
     until("the reason", WAIT_TIMEOUT, || {
-        let tasks = host.tasks("a")?;
-        let error = tasks
-            .first()
-            .and_then(|task| task["Error"].as_str())
-            .unwrap_or_default();
-        ensure!(
-            error.contains("pids") && error.contains("controller"),
-            "{tasks:#?}"
-        );
+        let report = String::from_utf8(host.shoal_output(&["status"])?.stdout)?;
+        let parts = ["service a: limit-ignored", "pids", "controller"];
+        ensure!(parts.iter().all(|part| report.contains(part)), "{report}");
         Ok(())
     })?;
-    // A service without that limit still runs.
+    // A service without that limit runs too.
     host.shoal(&[
         "service",
         "create",

@@ -70,7 +70,7 @@ fn misses(node: &Node, peer: &Node) -> bool {
 /// Checks a node's suspicion of a firewall. A peer behind one reports the same fault, while a dead peer reports nothing.
 fn verified(node: &Node, problem: Problem, peers: &BTreeMap<IpAddr, &Node>) -> Option<Problem> {
     if problem.kind == NodeCondition::DataPathDead.name() {
-        return peers.values().any(|peer| misses(peer, node)).then_some(problem);
+        return (node.status.avoided || peers.values().any(|peer| misses(peer, node))).then_some(problem);
     }
     let mut words = problem.cause.split_whitespace();
     let peer = words.find_map(|word| peers.get(&word.trim_end_matches([':', ',']).parse().ok()?));

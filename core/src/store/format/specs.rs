@@ -8,10 +8,11 @@ use super::{
 };
 use crate::{
     model::{
-        Addresses, AutomationSpec, AutomationStatus, BackupPolicy, BackupStore, ClusterSpec, CredentialKind,
-        Dependency, HttpRoute, NetworkSpec, NetworkUse, OperationVolume, Protocol, PublishedPort,
-        RoutingSpec, S3Bucket, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec, StopOptions,
-        StoreLocation, TaskSpec, UpdateConfig, UpdateState, User, UserRole, constraint, container_fields,
+        Addresses, AlertFormat, AutomationSpec, AutomationStatus, BackupPolicy, BackupStore, ClusterSpec,
+        CredentialKind, Dependency, HttpRoute, NetworkSpec, NetworkUse, OperationVolume, Protocol,
+        PublishedPort, RoutingSpec, S3Bucket, Service, ServiceSpec, StackBackups, StackNetwork, StackSpec,
+        StopOptions, StoreLocation, TaskSpec, UpdateConfig, UpdateState, User, UserRole, constraint,
+        container_fields,
     },
     plan::upgrade,
     request::rejection::Rejection,
@@ -36,7 +37,12 @@ pub(crate) fn check(changes: &[Change], version: u32) -> Result<(), Rejection> {
 /// Returns the oldest format that can store the parts of the object that users write.
 pub fn required(object: &Object) -> u32 {
     match object {
-        Object::Cluster(cluster) => cluster_format(&cluster.spec),
+        Object::Cluster(cluster) => {
+            let mut receivers = cluster.status.alerts.values();
+            let is_new = receivers
+                .any(|receiver| matches!(receiver.spec.format, AlertFormat::Discord | AlertFormat::Teams));
+            cluster_format(&cluster.spec).max(since(super::ON_CALL, is_new))
+        }
         Object::Node(_) => OLDEST_VERSION,
         Object::Service(service) => newest([
             service_format(&service.spec),
@@ -52,6 +58,13 @@ pub fn required(object: &Object) -> u32 {
                     .iter()
                     .flat_map(|it| &it.moved_routes)
                     .any(HttpRoute::needs_format_18),
+            ),
+            since(
+                super::ON_CALL,
+                service
+                    .update
+                    .iter()
+                    .any(|update| has_error_page(&update.moved_routes)),
             ),
             since(16, service.automation != AutomationStatus::default()),
         ]),
@@ -178,13 +191,7 @@ fn service_format(spec: &ServiceSpec) -> u32 {
         since(8, own.is_some()),
         since(15, *routing != RoutingSpec::default()),
         since(SITES, routing.newest_restriction().is_some()),
-        since(
-            super::ON_CALL,
-            routing
-                .routes
-                .iter()
-                .any(|route| route.options.error_page.is_some()),
-        ),
+        since(super::ON_CALL, has_error_page(&routing.routes)),
         since(16, *automation != AutomationSpec::default()),
         since(NODE_SCOPE, own.as_ref().is_some_and(|own| own.node_scoped)),
     ])
@@ -257,6 +264,10 @@ fn constraints_format(texts: &[String]) -> u32 {
         16,
         constraint::parse_all(texts).iter().any(|it| !it.is_comparison()),
     )
+}
+
+fn has_error_page(routes: &[HttpRoute]) -> bool {
+    routes.iter().any(|route| route.options.error_page.is_some())
 }
 
 fn is_rollback(service: &Service) -> bool {

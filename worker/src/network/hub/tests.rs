@@ -35,7 +35,6 @@ async fn traffic_follows_changes_that_the_disk_has_not_stored() {
     let fake = Arc::new(FakeOverlay::default());
     let mut sketch = sketch();
     let hub = hub(&fake, &sketch.tables()).await;
-    let before = hub.applied_position();
     let first = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
     let second = sketch.change(|sketch| sketch.endpoint(3, 1, Slot::Replica(3), node(2), false));
     let failing_disk = async |_: &TablesDiff| {
@@ -46,7 +45,7 @@ async fn traffic_follows_changes_that_the_disk_has_not_stored() {
         Err("full")
     };
     assert_eq!(hub.update(diff_to(2, &first), failing_disk).await, Err("full"));
-    assert_eq!(hub.applied_position(), before);
+    assert_eq!(hub.applied_position(), at(1));
     let working_disk = async |tables: &TablesDiff| {
         assert!(
             tables

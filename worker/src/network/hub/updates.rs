@@ -30,7 +30,7 @@ pub(super) struct Journal {
     received: Position,
     stored: Position,
     unstored: TablesDiff,
-    /// The number of the hub's last change that came from the managers.
+    /// The number of the hub's last change that came from the managers, or 0 once an update has waited for it.
     last_change: u64,
 }
 
@@ -114,7 +114,10 @@ impl NetworkHub {
             if update.prev.is_none() || at > journal.received || update.prev == Some(at) {
                 self.begin(&mut journal, update);
             }
-            (std::mem::take(&mut journal.unstored), journal.last_change)
+            (
+                std::mem::take(&mut journal.unstored),
+                std::mem::take(&mut journal.last_change),
+            )
         };
         if let Err(error) = store(&unstored).await {
             let mut journal = locked(&self.journal);
@@ -142,7 +145,8 @@ impl NetworkHub {
         drop(translation);
         journal.received = at;
         journal.unstored.merge(diff);
-        self.announce_departures(leaving, ports, journal.last_change);
+        let change = *self.changes.borrow();
+        self.announce_departures(leaving, ports, change);
     }
 
     /// Asks the other nodes to stop sending connections to local tasks, once this node has applied the `change` that takes
