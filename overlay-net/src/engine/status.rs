@@ -109,9 +109,9 @@ pub struct Problem {
 /// What a problem means for traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// Some traffic does not arrive.
+    /// Some of the cluster's own traffic does not arrive.
     Blocking,
-    /// Traffic arrives, but not as well as it could.
+    /// The cluster's own traffic arrives, but it is slowed down or visitors are kept out.
     Degrading,
     /// A peer is far away.
     Distance,
@@ -187,7 +187,7 @@ fn closed_ports_problem(chain: &ForeignChain, ports: &BTreeSet<u16>) -> Problem 
         "visitors cannot reach the routes: the firewall chain {name} of the table {family} {table} closes TCP port {}",
         ports.join(" and ")
     );
-    Problem::new(&description, &Vec::from_iter(commands).join("; "))
+    Problem::new(&description, &Vec::from_iter(commands).join("; ")).with_effect(Effect::Degrading)
 }
 
 /// Describes a firewall chain that blocks forwarding and that Shoal must not modify.
