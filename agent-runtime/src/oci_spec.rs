@@ -15,6 +15,7 @@ mod kernel;
 mod linux;
 mod mounts;
 mod resources;
+mod thermal;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

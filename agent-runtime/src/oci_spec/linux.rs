@@ -11,9 +11,10 @@ use crate::container::spec::{ContainerSpec, Network};
 use crate::host::CgroupVersion;
 
 /// Paths masked by an empty file or directory.
-const MASKED: [&str; 11] = [
+const MASKED: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
+    "/proc/interrupts",
     "/proc/kcore",
     "/proc/keys",
     "/proc/latency_stats",
@@ -63,6 +64,7 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Result<oci::Linux, SpecError> {
             .clone()
             .or_else(|| (!is_unconfined).then(|| owned(default)))
     };
+    let masked = Vec::from_iter(MASKED.into_iter().chain(super::thermal::counter_paths()));
     let mut linux = oci::Linux::default();
     linux
         .set_uid_mappings(None)
@@ -75,7 +77,7 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Result<oci::Linux, SpecError> {
         .set_seccomp(None)
         // Later host mounts must not propagate into the container. `libcontainer` does not accept `rprivate`.
         .set_rootfs_propagation(Some("private".to_owned()))
-        .set_masked_paths(restricted(&inputs.spec.masked_paths, &MASKED))
+        .set_masked_paths(restricted(&inputs.spec.masked_paths, &masked))
         .set_readonly_paths(restricted(&inputs.spec.read_only_paths, &READ_ONLY))
         .set_mount_label(None);
     Ok(linux)

@@ -159,7 +159,9 @@ fn default_container_matches_docker() {
     assert_eq!(linux.devices(), &None);
     assert_eq!(linux.rootfs_propagation().as_deref(), Some("private"));
     assert_eq!(linux.sysctl().as_ref().unwrap().len(), 0);
-    assert_eq!(linux.masked_paths().as_ref().unwrap().len(), 11);
+    let masked = linux.masked_paths().as_ref().unwrap();
+    assert_eq!(masked.len(), 12 + thermal::counter_paths().count());
+    assert!(masked.iter().any(|path| path == "/proc/interrupts"));
     assert_eq!(linux.readonly_paths().as_ref().unwrap().len(), 5);
     assert_eq!(built.config.hostname().as_deref(), Some("box"));
     let resources = linux.resources().as_ref().unwrap();

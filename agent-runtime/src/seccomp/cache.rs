@@ -17,7 +17,7 @@ use super::{Filter, SeccompError, SeccompProfile, docker_default};
 use crate::caps::CapabilitySet;
 
 /// Increment when a change to the compiler or the default profile alters the output for the same input.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 const MAGIC: &[u8; 8] = b"shoalbpf";
 /// Size of a cache file's header: magic, version, flags and checksum.
 const HEADER_BYTES: usize = 8 + 4 + 4 + 32;

@@ -91,9 +91,9 @@ fn add_rule(
 /// that is not in the prologue's table either is skipped, as in Docker, since this kernel or architecture
 /// lacks it.
 fn add_newer(prologue: &mut Prologue, rule: &Rule, name: &str) -> Result<(), SeccompError> {
-    let Some(number) = prologue::newer_syscall_number(name) else {
+    if !prologue.can_match(name) {
         return Ok(());
-    };
+    }
     if !rule.args.is_empty() {
         return Err(SeccompError::Rule {
             syscall: name.to_owned(),
@@ -101,7 +101,7 @@ fn add_newer(prologue: &mut Prologue, rule: &Rule, name: &str) -> Result<(), Sec
                 .to_owned(),
         });
     }
-    prologue.set_action(number, rule.action);
+    prologue.set_action(name, rule.action);
     Ok(())
 }
 

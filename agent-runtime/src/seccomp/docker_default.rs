@@ -1,7 +1,7 @@
 //! Docker's default seccomp profile, as tables.
 //!
-//! Tests compare it with the rules of running Docker 26.1.5 containers, with default, no and all
-//! capabilities. The rules for `socket` are stricter than that version's.
+//! It allows the calls that Docker 29.7.2 allows, with stricter rules for `socket`. Tests compare it with the rules
+//! of running Docker 26.1.5 containers, with default, no and all capabilities, and list the later additions.
 
 use super::FLAG_SPEC_ALLOW;
 use super::profile::{Action, Arch, ArgTest, Compare, Conditions, Coverage, KernelVersion, Profile, Rule};
@@ -25,7 +25,7 @@ const NAMESPACE_FLAGS: u64 = 0x7e02_0000;
 const PERSONALITIES: [u64; 5] = [0x0, 0x2_0000, 0x8, 0x2_0008, 0xffff_ffff];
 
 /// Calls allowed for every container.
-const ALWAYS_ALLOWED: [&str; 11] = [
+const ALWAYS_ALLOWED: [&str; 12] = [
     // Files by path.
     "access chdir chmod chown chown32 creat faccessat faccessat2 fchmodat fchmodat2 fchownat \
      fgetxattr flistxattr fremovexattr fsetxattr fstatat64 futimesat getcwd getxattr lchown \
@@ -34,6 +34,8 @@ const ALWAYS_ALLOWED: [&str; 11] = [
      readlink readlinkat removexattr rename renameat renameat2 rmdir setxattr stat stat64 \
      statfs statfs64 statx symlink symlinkat truncate truncate64 umask unlink unlinkat utime \
      utimensat utimensat_time64 utimes",
+    // Extended attributes relative to a directory, and the mounts that `/proc/self/mountinfo` shows too.
+    "getxattrat listmount listxattrat removexattrat setxattrat statmount",
     // Files by descriptor.
     "_llseek cachestat close close_range copy_file_range dup dup2 dup3 fadvise64 fadvise64_64 \
      fallocate fanotify_mark fchdir fchmod fchown fchown32 fcntl fcntl64 fdatasync flock \
@@ -50,7 +52,7 @@ const ALWAYS_ALLOWED: [&str; 11] = [
      timerfd_gettime64 timerfd_settime timerfd_settime64",
     // Memory.
     "brk madvise map_shadow_stack membarrier mincore mlock mlock2 mlockall mmap mmap2 mprotect \
-     mremap msync munlock munlockall munmap pkey_alloc pkey_free pkey_mprotect \
+     mremap mseal msync munlock munlockall munmap pkey_alloc pkey_free pkey_mprotect \
      process_mrelease remap_file_pages",
     // Sockets.
     "accept accept4 bind connect getpeername getsockname getsockopt listen recv recvfrom recvmmsg \
@@ -84,8 +86,8 @@ const ALWAYS_ALLOWED: [&str; 11] = [
      setpriority setrlimit ugetrlimit",
     // Processes and threads.
     "execve execveat exit exit_group fork get_thread_area getrandom landlock_add_rule \
-     landlock_create_ruleset landlock_restrict_self prctl rseq seccomp set_thread_area \
-     set_tid_address sysinfo uname vfork wait4 waitid waitpid",
+     landlock_create_ruleset landlock_restrict_self prctl riscv_hwprobe rseq seccomp \
+     set_thread_area set_tid_address sysinfo uname uretprobe vfork wait4 waitid waitpid",
 ];
 
 /// Calls allowed only with a capability.
@@ -93,7 +95,8 @@ const WITH_CAPABILITY: [(&str, &str); 14] = [
     ("DAC_READ_SEARCH", "open_by_handle_at"),
     (
         "SYS_ADMIN",
-        "bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick lookup_dcookie mount \
+        "bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick lookup_dcookie \
+         lsm_get_self_attr lsm_list_modules lsm_set_self_attr mount \
          mount_setattr move_mount open_tree perf_event_open quotactl quotactl_fd setdomainname \
          sethostname setns syslog umount umount2 unshare",
     ),
@@ -130,7 +133,7 @@ const BY_ARCH: [(&[&str], &str); 6] = [
         &["s390", "s390x"],
         "s390_pci_mmio_read s390_pci_mmio_write s390_runtime_instr",
     ),
-    (&["riscv64"], "riscv_flush_icache riscv_hwprobe"),
+    (&["riscv64"], "riscv_flush_icache"),
 ];
 
 /// Builds the profile.

@@ -2,7 +2,7 @@
 //!
 //! As in runc, a call numbered above the profile's highest fails with ENOSYS, so that programs fall back to
 //! an older call instead of failing on EPERM. A call that the profile names but libseccomp does not know is
-//! matched here by its number, which all architectures share since Linux 5.1.
+//! matched here by its number, which all architectures share since Linux 5.1, except for `uretprobe`.
 
 use libseccomp::{ScmpArch, ScmpSyscall};
 
@@ -31,6 +31,9 @@ const NEWER_SYSCALLS: [(&str, u32); 19] = [
     ("file_setattr", 469),
 ];
 
+/// The number of `uretprobe`, which only x86-64 has. Other architectures use it for other calls.
+const URETPROBE: u32 = 335;
+
 const X32_BIT: u32 = 0x4000_0000;
 const ENOSYS: u32 = 38;
 
@@ -46,8 +49,11 @@ pub(super) const JUMP_GT: u16 = 0x25;
 pub(super) const JUMP_SET: u16 = 0x45;
 pub(super) const RETURN: u16 = 0x06;
 
-/// Returns the number of a call that libseccomp does not know.
-pub(super) fn newer_syscall_number(name: &str) -> Option<u32> {
+/// Returns the number of a call that libseccomp does not know, if `arch` has the call.
+pub(super) fn newer_syscall_number(name: &str, arch: Arch) -> Option<u32> {
+    if name == "uretprobe" {
+        return matches!(arch, Arch::X86_64 | Arch::X32).then_some(URETPROBE);
+    }
     NEWER_SYSCALLS
         .iter()
         .find(|(known, _)| *known == name)
@@ -81,15 +87,23 @@ impl Prologue {
     /// has it.
     pub(super) fn register(&mut self, name: &str) {
         for (arch, block) in &mut self.blocks {
-            let number = newer_syscall_number(name).or_else(|| syscall_number(name, *arch));
+            let number = newer_syscall_number(name, *arch).or_else(|| syscall_number(name, *arch));
             block.highest = block.highest.max(number);
         }
     }
 
+    /// Returns whether the prologue can match this call on any of its architectures.
+    pub(super) fn can_match(&self, name: &str) -> bool {
+        let mut architectures = self.blocks.iter().map(|(arch, _)| *arch);
+        architectures.any(|arch| newer_syscall_number(name, arch).is_some())
+    }
+
     /// Sets the action for a call that libseccomp does not know. The first rule wins.
-    pub(super) fn set_action(&mut self, number: u32, action: Action) {
-        for (_, block) in &mut self.blocks {
-            if !block.actions.iter().any(|(known, _)| *known == number) {
+    pub(super) fn set_action(&mut self, name: &str, action: Action) {
+        for (arch, block) in &mut self.blocks {
+            if let Some(number) = newer_syscall_number(name, *arch)
+                && !block.actions.iter().any(|(known, _)| *known == number)
+            {
                 block.actions.push((number, action_value(action)));
             }
         }

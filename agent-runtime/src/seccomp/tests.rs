@@ -18,6 +18,11 @@ const ENOSYS: u32 = 0x0005_0026;
 const ALL: CapabilitySet = CapabilitySet::from_bits(0x1ff_ffff_ffff);
 const NEW_KERNEL: KernelVersion = KernelVersion { major: 6, minor: 1 };
 
+/// The calls that Docker 29.7.2 allows and 26.1.5 did not: for every container, and with `CAP_SYS_ADMIN`.
+const ADDED_FOR_ALL: &str =
+    "getxattrat listmount listxattrat mseal removexattrat riscv_hwprobe setxattrat statmount uretprobe";
+const ADDED_FOR_ADMIN: &str = "lsm_get_self_attr lsm_list_modules lsm_set_self_attr";
+
 fn compiled(profile: &Profile, capabilities: CapabilitySet) -> Filter {
     compile::compile(profile, capabilities, Arch::X86_64, NEW_KERNEL).unwrap()
 }
@@ -27,7 +32,7 @@ fn default_filter(capabilities: CapabilitySet) -> Filter {
 }
 
 fn number(name: &str, arch: Arch) -> u32 {
-    if let Some(number) = prologue::newer_syscall_number(name) {
+    if let Some(number) = prologue::newer_syscall_number(name, arch) {
         return number;
     }
     let call = ScmpSyscall::from_name_by_arch(name, prologue::library_arch(arch)).unwrap();
@@ -145,6 +150,42 @@ fn default_profile_refuses_only_crypto_and_vsock_sockets() {
     }
 }
 
+/// `socketcall` passes the family by pointer. As in Docker, it stays allowed, because 32-bit glibc needs it.
+#[test]
+fn x86_programs_get_no_crypto_socket_from_the_direct_call() {
+    let filter = default_filter(CapabilitySet::DOCKER_DEFAULT);
+    let call = |number: u32, first: u64| {
+        let args = [first, 0, 0, 0, 0, 0];
+        run(
+            &filter,
+            &Call {
+                arch: Arch::X86,
+                number,
+                args,
+            },
+        )
+    };
+    let (socket, socketcall) = (359, 102);
+    assert_eq!(
+        [2, 38, 40].map(|family| call(socket, family)),
+        [ALLOW, EPERM, EPERM]
+    );
+    assert_eq!(call(socketcall, 1), ALLOW);
+}
+
+#[test]
+fn uretprobe_allows_no_call_of_another_architecture() {
+    let mut profile = docker_default::profile();
+    let filter = compiled(&profile, CapabilitySet::EMPTY);
+    assert_eq!(evaluate(&filter, Arch::X86_64, "uretprobe", &[]), ALLOW);
+    // On x86, this call has the same number.
+    for rule in &mut profile.rules {
+        rule.names.retain(|name| name != "rt_tgsigqueueinfo");
+    }
+    let filter = compiled(&profile, CapabilitySet::EMPTY);
+    assert_eq!(evaluate(&filter, Arch::X86, "rt_tgsigqueueinfo", &[]), EPERM);
+}
+
 #[test]
 fn handles_calls_newer_than_libseccomp_or_profile() {
     let filter = default_filter(CapabilitySet::DOCKER_DEFAULT);
@@ -156,10 +197,14 @@ fn handles_calls_newer_than_libseccomp_or_profile() {
             "futex_wake",
             "futex_wait",
             "futex_requeue",
+            "statmount",
+            "mseal",
+            "removexattrat",
         ] {
             assert_eq!(evaluate(&filter, arch, name, &[]), ALLOW, "{name} {arch:?}");
         }
-        for name in ["statmount", "mseal", "open_tree_attr"] {
+        assert_eq!(evaluate(&filter, arch, "lsm_set_self_attr", &[]), EPERM);
+        for name in ["open_tree_attr", "file_setattr"] {
             assert_eq!(evaluate(&filter, arch, name, &[]), ENOSYS, "{name} {arch:?}");
         }
     }
@@ -174,7 +219,7 @@ fn handles_calls_newer_than_libseccomp_or_profile() {
     assert_eq!(x32(452), ALLOW);
     // x32 has extra calls numbered up to 547, so only higher numbers return ENOSYS. Unlisted numbers below
     // that return EPERM, as in runc.
-    assert_eq!(x32(462), EPERM);
+    assert_eq!(x32(467), EPERM);
     assert_eq!(x32(548), ENOSYS);
     assert_eq!(x32(0), ALLOW);
     assert_eq!(x32(0x3fff_ffff), ENOSYS);
@@ -213,6 +258,7 @@ fn capabilities_allow_only_their_calls() {
         ("mount", 0),
         ("setns", 0),
         ("bpf", 0),
+        ("lsm_set_self_attr", 0),
     ] {
         assert_eq!(evaluate(&admin, Arch::X86_64, name, &[args]), ALLOW, "{name}");
     }
@@ -239,7 +285,7 @@ fn capabilities_allow_only_their_calls() {
     }
 }
 
-/// Compares with the rules of running Docker 26.1.5 containers, reduced to (call, test, action).
+/// Compares with the rules of running Docker 26.1.5 containers, reduced to (call, test, action), and the later additions.
 #[test]
 fn resolved_rules_match_docker() {
     let golden = include_str!("../../tests/golden/docker-seccomp.json");
@@ -266,6 +312,10 @@ fn resolved_rules_match_docker() {
         ours.dedup();
         // That version allows `AF_ALG`. Another test covers every address family.
         let mut expected = golden[set].clone();
+        let for_admin = ADDED_FOR_ADMIN.split(' ').filter(|_| set == "all");
+        let added = ADDED_FOR_ALL.split(' ').chain(for_admin);
+        expected.extend(added.map(|name| format!("{name} [] Allow")));
+        expected.sort();
         for rules in [&mut ours, &mut expected] {
             rules.retain(|rule| !rule.starts_with("socket "));
         }

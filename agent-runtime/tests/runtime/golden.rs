@@ -34,7 +34,7 @@ const MACHINE_SPECIFIC: [&str; 12] = [
     "write /sys/",
     "mkdir /sys/",
     "device ",
-    "call call 45",
+    "call call 4",
 ];
 
 fn golden_dir() -> PathBuf {

@@ -202,7 +202,8 @@ fn read_sandbox(host: &Value, is_unconfined: bool, kernel: &Kernel) -> Sandbox {
     Sandbox {
         host_uts: host["UTSMode"] == "host",
         private_cgroup_namespace: (!is_default).then_some(mode == "private"),
-        masked_paths: custom("MaskedPaths", &MASKED_PATHS),
+        // A client that recreates a container of an earlier release sends that release's defaults.
+        masked_paths: custom("MaskedPaths", &MASKED_PATHS).filter(|paths| paths[..] != MASKED_PATHS[..11]),
         read_only_paths: custom("ReadonlyPaths", &READ_ONLY_PATHS),
     }
 }

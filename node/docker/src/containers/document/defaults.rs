@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 
 pub(in crate::containers) const DEFAULT_SHM_SIZE: i64 = 64 << 20;
 
-/// The paths that the runtime masks by default.
+/// The paths that the runtime masks by default on every host. Release 0.3.0 lacked the last one.
 #[rustfmt::skip]
-pub(in crate::containers) const MASKED_PATHS: [&str; 11] = [
+pub(in crate::containers) const MASKED_PATHS: [&str; 12] = [
     "/proc/asound", "/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/latency_stats", "/proc/timer_list",
     "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware", "/sys/devices/virtual/powercap",
+    "/proc/interrupts",
 ];
 
 /// The paths that the runtime makes read-only by default.
