@@ -29,6 +29,7 @@ mod plugins;
 mod probe;
 mod process;
 pub(crate) mod remove;
+mod reserve;
 mod sealed;
 mod sharing;
 pub(crate) mod start;
@@ -54,6 +55,7 @@ use crate::container::id::ContainerId;
 use crate::container::status::Exit;
 use crate::host::HostFacts;
 use crate::oci_spec::KernelFacts;
+use crate::reserve::NodeReserve;
 use crate::seccomp::SeccompFilters;
 use crate::volumes::Volumes;
 
@@ -77,6 +79,7 @@ struct Inner {
     volumes: Volumes,
     seccomp: SeccompFilters,
     apparmor: AppArmor,
+    reserve: Arc<NodeReserve>,
     entries: Mutex<HashMap<ContainerId, Arc<ContainerEntry>>>,
     /// Short-lived containers such as build steps. `list` omits them, because their creator removes them.
     internal: Mutex<BTreeSet<ContainerId>>,
@@ -106,10 +109,11 @@ impl Runtime {
         &self.inner.facts
     }
 
-    /// Returns the host's current AppArmor and CDI problems.
+    /// Returns the host's current problems with AppArmor, CDI and the limits that containers share.
     pub async fn problems(&self) -> Vec<HostProblem> {
         let mut problems: Vec<_> = self.inner.apparmor.problem().await.into_iter().collect();
         problems.extend(self.read_cdi_files().await.problems());
+        problems.extend_from_slice(&self.reserve_problems().borrow());
         problems
     }
 
@@ -151,6 +155,7 @@ impl Inner {
     ) -> Self {
         Self {
             apparmor: AppArmor::new(facts.apparmor),
+            reserve: reserve::new(&config, &facts),
             config,
             facts,
             kernel,

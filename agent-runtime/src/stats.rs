@@ -120,7 +120,7 @@ fn working_set(used: Option<u64>, inactive: Option<u64>) -> Option<u64> {
 }
 
 /// Returns the value of the `key VALUE` line in `text`.
-fn keyed_value(text: &str, key: &str) -> Option<u64> {
+pub(crate) fn keyed_value(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let (name, value) = line.split_once(' ')?;
         (name == key).then(|| value.trim().parse().ok()).flatten()

@@ -4,6 +4,7 @@
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use shoal_core::model::Bytes;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -60,6 +61,10 @@ pub struct NodeArgs {
     /// Remount cgroup2 with favordynmods so that containers start faster; affects the whole host
     #[arg(long, env = "SHOAL_FAVORDYNMODS", value_parser = clap::builder::BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub favordynmods: Option<bool>,
+
+    /// Memory that tasks must leave to Shoal and the host, or 0 for none [default: 5%, from 256m to 4g]
+    #[arg(long, env = "SHOAL_RESERVED_MEMORY", value_name = "SIZE")]
+    pub reserved_memory: Option<Bytes>,
 
     /// Path to shoal-shim [default: next to shoald, or in ../libexec/shoal]
     #[arg(long, global = true, env = "SHOAL_SHIM", value_name = "FILE")]

@@ -9,7 +9,7 @@ use crate::programs::{ProgramError, ProgramOverrides, Programs};
 use serde::Deserialize;
 use shoal_agent_runtime::CDI_DIRS;
 use shoal_core::model::syntax::{CommentStyle, decode_with_comments};
-use shoal_core::model::{GenericAmount, GenericResources, Labels};
+use shoal_core::model::{Bytes, GenericAmount, GenericResources, Labels};
 use shoal_core::request::validate::{self, MAX_DEVICES, MAX_GENERIC_KINDS, is_generic_kind, is_generic_name};
 use shoal_images::image::{CERTS_DIRS, Proxies, RegistrySettingError, RegistrySettings};
 use shoal_manager::RequestedPools;
@@ -70,6 +70,8 @@ pub struct NodeConfig {
     pub log_level: String,
     pub log_json: bool,
     pub favordynmods: bool,
+    /// Memory that containers must leave to the host, if the operator chose an amount.
+    pub reserved_memory: Option<Bytes>,
     pub programs: Programs,
     pub docker_api: DockerApi,
     /// The node's engine labels.
@@ -134,6 +136,7 @@ struct SettingsFile {
     log_level: Option<String>,
     log_json: Option<bool>,
     favordynmods: Option<bool>,
+    reserved_memory: Option<String>,
     shim: Option<PathBuf>,
     spawn: Option<PathBuf>,
     net: Option<PathBuf>,
@@ -189,10 +192,7 @@ impl NodeConfig {
             &flags_or_file(args.registries.mirrors, file.registry_mirrors),
             flags_or_file(args.registries.certs_dirs, file.registry_certs_dirs),
         )?;
-        let mut cdi_spec_dirs = flags_or_file(args.cdi_spec_dirs, file.cdi_spec_dirs);
-        if cdi_spec_dirs.is_empty() {
-            cdi_spec_dirs = CDI_DIRS.iter().map(PathBuf::from).collect();
-        }
+        let cdi_spec_dirs = cdi_dirs_or_default(flags_or_file(args.cdi_spec_dirs, file.cdi_spec_dirs));
         let default_addr_pools = flags_or_file(args.default_addr_pools, file.default_addr_pools);
         let mask_length = args
             .default_addr_pool_mask_length
@@ -234,6 +234,7 @@ impl NodeConfig {
                 .unwrap_or_else(|| "info".to_owned()),
             log_json: args.log_json.or(file.log_json).unwrap_or(false),
             favordynmods: args.favordynmods.or(file.favordynmods).unwrap_or(false),
+            reserved_memory: args.reserved_memory.or(parse_reserve(file.reserved_memory)?),
             programs: Programs::find(named, exe)?,
             docker_api,
             labels: parse_labels(&flags_or_file(args.labels, file.labels))?,
@@ -469,6 +470,19 @@ fn log_retention(args: LogArgs, file: &SettingsFile) -> Result<LogRetention, Con
     })
 }
 
+fn cdi_dirs_or_default(dirs: Vec<PathBuf>) -> Vec<PathBuf> {
+    if dirs.is_empty() {
+        return CDI_DIRS.iter().map(PathBuf::from).collect();
+    }
+    dirs
+}
+
+fn parse_reserve(text: Option<String>) -> Result<Option<Bytes>, ConfigError> {
+    let invalid = |text| invalid_value("reserved-memory", "a size such as 512m or 2g", text);
+    text.map(|text| text.parse().ok().ok_or_else(|| invalid(text)))
+        .transpose()
+}
+
 /// Parses `8080`, `8080/tcp` or `53/udp`.
 fn parse_host_port(text: &str) -> Result<(Protocol, u16), ConfigError> {
     if text == "all" {
@@ -560,6 +574,16 @@ mod tests {
         let dir = programs();
         let args = NodeArgs::try_parse_from([&["shoald"], flags].concat()).unwrap();
         NodeConfig::build(args, toml::from_str(file).unwrap(), &dir.path().join("shoald"))
+    }
+
+    #[test]
+    fn the_memory_reserve_is_a_size() {
+        let file = "reserved-memory = '1g'";
+        assert_eq!(build(&[], file).unwrap().reserved_memory, Some(Bytes(1 << 30)));
+        let config = build(&["--reserved-memory", "0"], file).unwrap();
+        assert_eq!(config.reserved_memory, Some(Bytes(0)));
+        let error = build(&[], "reserved-memory = '5%'").unwrap_err().to_string();
+        assert!(error.starts_with("reserved-memory: expected a size"), "{error}");
     }
 
     #[test]

@@ -121,6 +121,7 @@ impl NodeDirs {
             registries: config.registries.clone(),
             cdi_dirs: config.cdi_spec_dirs.clone(),
             favordynmods: config.favordynmods,
+            reserved_memory: config.reserved_memory.map(|size| size.0),
         })
         .await
     }

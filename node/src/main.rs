@@ -44,6 +44,7 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
     log::init(&config);
     file_limit::raise();
     core_dump::disable();
+    priority::lower_oom_score();
     priority::raise_session();
     priority::raise_thread();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);

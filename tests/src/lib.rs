@@ -8,6 +8,7 @@
 mod background;
 mod backups;
 mod cluster;
+mod confinement;
 mod crash_points;
 mod data_job;
 mod datagrams;
@@ -50,6 +51,7 @@ mod webhook;
 pub use background::Background;
 pub use backups::{STORE_PASSWORD, folder_store};
 pub use cluster::{cluster, cluster_with, finish, join, leader, named, nodes, wait_nodes};
+pub use confinement::Confinement;
 pub use data_job::DataJob;
 pub use datagrams::{DatagramCount, Datagrams};
 pub use dice::Dice;

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use super::id::ContainerId;
 use super::signal::Signal;
+use crate::reserve::OomCause;
 
 /// Status of one of this daemon's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +50,8 @@ pub struct Exit {
     pub signal: Option<i32>,
     /// Whether the OOM killer killed any process in the container.
     pub oom_killed: bool,
+    /// The limit that caused it, if `oom_killed` is set.
+    pub oom_cause: OomCause,
     /// The cause of the exit.
     pub reason: ExitReason,
     /// Time at which the exit was observed.

@@ -31,4 +31,7 @@ pub struct RuntimeConfig {
     /// Whether to remount cgroup2 with `favordynmods`, which makes cgroup migrations cheaper for the whole
     /// machine.
     pub favordynmods: bool,
+    /// Bytes of memory that containers must leave to the host. Zero reserves nothing, and `None` a share of the
+    /// host's memory.
+    pub reserved_memory: Option<u64>,
 }

@@ -192,6 +192,7 @@ impl Runtime {
             other => return Err(io_error(&spec, "waiting for its shim")(unexpected(&other))),
         }
         super::sharing::check_joined(&self.inner, &spec)?;
+        super::reserve::enforce(&self.inner).await;
         self.inner.crash_point("shoald.create.6-created");
         Ok(())
     }

@@ -16,9 +16,10 @@ use shoal_run_dir::pid::PidRecord;
 
 use crate::container::id::ContainerId;
 use crate::container::status::{Exit, ExitReason};
+use crate::reserve::OomCause;
 
 use super::process::Process;
-use super::{ContainerEntry, Inner, cgroup};
+use super::{ContainerEntry, Inner, cgroup, reserve};
 
 /// How long to wait for the main process's exit status after its shim was killed. The status is available
 /// once the orphaned process is reaped, which is almost immediate. Kernels before 6.15 never report it, so
@@ -45,7 +46,12 @@ pub(super) async fn watch(inner: Arc<Inner>, entry: Arc<ContainerEntry>, id: Con
         return;
     }
     match resolve_exit(&inner, &id, &directory, main_process).await {
-        Ok(exit) => entry.publish_exit(exit),
+        Ok(exit) => {
+            if exit.oom_cause == OomCause::Node {
+                inner.reserve.record_kill(exit.at);
+            }
+            entry.publish_exit(exit);
+        }
         Err(error) => tracing::error!(container = %id, %error, "failed to determine container exit status"),
     }
 }
@@ -81,7 +87,7 @@ async fn resolve_exit(
         // Not fatal: the container has exited, and a later call derives the status again.
         tracing::warn!(container = %id, %error, "failed to write container exit record");
     }
-    Ok(to_exit(record))
+    Ok(to_exit(record, directory))
 }
 
 fn open_main_process(directory: &RunDir) -> io::Result<Option<Process>> {
@@ -141,14 +147,18 @@ fn oom_kills(directory: &RunDir) -> u64 {
 /// Reads the recorded exit status, if there is one.
 pub(super) fn read(directory: &RunDir) -> io::Result<Option<Exit>> {
     let record = ExitRecord::read(&directory.join(layout::EXIT)).map_err(io::Error::other)?;
-    Ok(record.map(to_exit))
+    Ok(record.map(|record| to_exit(record, directory)))
 }
 
-fn to_exit(record: ExitRecord) -> Exit {
+fn to_exit(record: ExitRecord, directory: &RunDir) -> Exit {
     Exit {
         code: record.code,
         signal: record.signal,
         oom_killed: record.oom_kills > 0,
+        oom_cause: match record.oom_kills {
+            0 => OomCause::Unknown,
+            _ => reserve::oom_cause(directory),
+        },
         reason: match record.reason {
             Reason::Exited => ExitReason::Exited,
             Reason::ShimLost => ExitReason::ShimLost,

@@ -107,6 +107,7 @@ impl Runtime {
         };
         runtime.inner.apparmor.load().await;
         runtime.adopt().await;
+        tokio::spawn(super::reserve::monitor(Arc::downgrade(&runtime.inner.reserve)));
         tokio::spawn(plugin_mounts::monitor(Arc::downgrade(&runtime.inner)));
         Ok(runtime)
     }

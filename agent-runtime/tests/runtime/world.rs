@@ -233,6 +233,7 @@ pub(crate) fn config(directory: &Path) -> RuntimeConfig {
         registries: Default::default(),
         cdi_dirs: vec![directory.join("cdi")],
         favordynmods: false,
+        reserved_memory: None,
     }
 }
 

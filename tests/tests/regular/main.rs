@@ -28,6 +28,7 @@ mod plugins;
 mod projects;
 mod readme;
 mod released;
+mod reserve;
 mod routes;
 mod run;
 mod services;

@@ -3,6 +3,7 @@
 use crate::clock;
 use crate::session::board::PostedReport;
 use serde::{Deserialize, Serialize};
+use shoal_agent_runtime::OomCause;
 use shoal_api::v1;
 use shoal_core::model::{ServiceId, Slot, TaskId, TaskReason, TaskState, WallTime};
 
@@ -44,11 +45,12 @@ impl Entry {
     }
 
     /// Describes the kills that have raised the task's count to its present value.
-    pub(crate) fn killed_process(posted: &PostedReport) -> Self {
-        let limit = posted.task.spec.container.limits.memory;
-        let limit = limit.map_or("its node ran out of memory".to_owned(), |limit| {
-            format!("out of memory at its limit of {limit}")
-        });
+    pub(crate) fn killed_process(posted: &PostedReport, cause: OomCause) -> Self {
+        let limit = match (posted.task.spec.container.limits.memory, cause) {
+            (None, _) | (_, OomCause::Node) => "its node ran out of memory".to_owned(),
+            (Some(limit), OomCause::OwnLimit) => format!("out of memory at its limit of {limit}"),
+            (Some(limit), OomCause::Unknown) => format!("out of memory at its limit of {limit} or its node's"),
+        };
         let detail = format!(
             "a process was killed: {limit} ({} in this task)",
             posted.oom_kills

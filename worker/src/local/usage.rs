@@ -167,8 +167,11 @@ impl Sampler {
                 continue;
             };
             let kills = u32::try_from(stats.oom_kills.unwrap_or_default()).unwrap_or(u32::MAX);
-            self.board
-                .count_oom_kills(&posted.task.id, &posted.container, kills);
+            if kills > posted.oom_kills {
+                let cause = self.runtime.oom_cause(&posted.container);
+                self.board
+                    .count_oom_kills(&posted.task.id, &posted.container, kills, cause);
+            }
             let (cpu_time, memory_bytes) = (stats.cpu.unwrap_or_default(), stats.memory.unwrap_or_default());
             let cpus = previous
                 .get(&posted.container)

@@ -84,17 +84,19 @@ pub(crate) struct HostState {
     pub(crate) devices: Vec<String>,
 }
 
-/// Keeps the host state up to date. Disk problems arrive on `disk`; everything else is polled.
+/// Keeps the host state up to date. Problems of the disk and the reserve arrive at once; everything else is polled.
 pub(crate) async fn watch_host(
     runtime: Runtime,
     mut disk: watch::Receiver<Option<NodeProblem>>,
     current: watch::Sender<HostState>,
 ) {
     let mut poll = tokio::time::interval(HOST_POLL_INTERVAL);
+    let mut reserve = runtime.reserve_problems();
     loop {
         tokio::select! {
             _ = poll.tick() => {}
             Ok(()) = disk.changed() => {}
+            Ok(()) = reserve.changed() => {}
         }
         let mut problems = host_problems(&runtime).await;
         problems.extend(disk.borrow_and_update().clone());

@@ -10,7 +10,7 @@ use crate::local::events::NodeEvents;
 use crate::tasks::assignment::{AssignedTask, AssignmentSet, TaskProgress};
 use crate::tasks::health::{HealthLog, HealthStatus};
 use crate::tasks::task::Report;
-use shoal_agent_runtime::ContainerId;
+use shoal_agent_runtime::{ContainerId, OomCause};
 use shoal_core::model::{DesiredState, RestartCondition, TaskId, TaskState, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -138,7 +138,7 @@ impl Board {
     }
 
     /// Reports that the kernel has killed `count` processes of a running container so far, if that is news.
-    pub(crate) fn count_oom_kills(&self, id: &TaskId, container: &ContainerId, count: u32) {
+    pub(crate) fn count_oom_kills(&self, id: &TaskId, container: &ContainerId, count: u32, cause: OomCause) {
         let mut state = self.state();
         let Some(posted) = state.tasks.get_mut(id) else {
             return;
@@ -146,7 +146,7 @@ impl Board {
         if posted.container == *container && count > posted.oom_kills && !posted.report.state.is_terminal() {
             posted.oom_kills = count;
             self.history
-                .record(&posted.task.service, Entry::killed_process(posted));
+                .record(&posted.task.service, Entry::killed_process(posted, cause));
             state.unsent.insert(id.clone());
             self.send_within(state, Duration::ZERO);
             self.events.container(container, "oom", &[]);

@@ -550,6 +550,7 @@ async fn wait_for_exit<R: TaskRuntime>(runtime: &R, task: &AssignedTask, id: &Co
         code: 255,
         signal: None,
         oom_killed: false,
+        oom_cause: shoal_agent_runtime::OomCause::Unknown,
         reason: ExitReason::NeverStarted {
             message: failure.message,
         },

@@ -103,6 +103,7 @@ pub(super) const TARGETS: &[Target] = {
                 "regular::network::heal::",
                 "regular::network::lifecycle::",
                 "regular::network::names::",
+                "regular::reserve::",
             ])),
         ]},
         Target { name: "test-slow", packages: &[TEST_PACKAGES, CLIENT_PACKAGES, "websocketd openssh-server sudo rsyslog"], parts: &[

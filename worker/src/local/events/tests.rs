@@ -116,6 +116,7 @@ async fn container_is_created_once_and_destroyed_once_after_its_exit() {
         code: 137,
         signal: Some(9),
         oom_killed: false,
+        oom_cause: shoal_agent_runtime::OomCause::Unknown,
         reason: ExitReason::Exited,
         at: SystemTime::now(),
     };

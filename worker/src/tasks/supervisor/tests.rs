@@ -149,6 +149,7 @@ impl TaskRuntime for FakeRuntime {
                     code: *code,
                     signal: None,
                     oom_killed: false,
+                    oom_cause: shoal_agent_runtime::OomCause::Unknown,
                     reason: ExitReason::Exited,
                     at: ENDED_AT,
                 });
@@ -191,6 +192,7 @@ impl TaskRuntime for FakeRuntime {
                 code: *code,
                 signal: None,
                 oom_killed: false,
+                oom_cause: shoal_agent_runtime::OomCause::Unknown,
                 reason: ExitReason::Exited,
                 at: ENDED_AT,
             };

@@ -4,7 +4,7 @@
 
 use super::io::{Failure, Report, StopCause};
 use crate::clock::to_wall;
-use shoal_agent_runtime::{Exit, ExitReason, Signal};
+use shoal_agent_runtime::{Exit, ExitReason, OomCause, Signal};
 use shoal_core::model::{
     Bytes, TaskReason, TaskState, WallTime,
     reason_texts::{CONTAINER_LOST, KILLED_BY_USER, OUT_OF_MEMORY, STOPPED_WITH_NODE, UNHEALTHY},
@@ -180,7 +180,15 @@ pub fn describe_exit(exit: &Exit, memory: Option<Bytes>) -> String {
                 lost.to_owned()
             }
         }
+        ExitReason::Exited if exit.oom_killed && exit.oom_cause == OomCause::Node => format!(
+            "{OUT_OF_MEMORY}: the kernel killed a process because the node had no memory left for tasks (exit code {}); limit the node's largest tasks, or add a node",
+            exit.code
+        ),
         ExitReason::Exited if exit.oom_killed => match memory {
+            Some(limit) if exit.oom_cause == OomCause::Unknown => format!(
+                "{OUT_OF_MEMORY}: the kernel killed a process at the limit of {limit} or at the limit that the node's tasks share (exit code {}); raise the memory limit if the node has room",
+                exit.code
+            ),
             Some(limit) => format!(
                 "{OUT_OF_MEMORY}: the kernel killed a process at the limit of {limit} (exit code {}); raise the memory limit",
                 exit.code

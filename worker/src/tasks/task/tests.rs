@@ -9,7 +9,7 @@ use super::teardown::MAX_REMOVE_ATTEMPTS;
 use super::*;
 use crate::tasks::health::ProbeResult;
 use crate::testing::assigned;
-use shoal_agent_runtime::{Exit, ExitReason};
+use shoal_agent_runtime::{Exit, ExitReason, OomCause};
 use shoal_core::model::{AWAITS_CLIENT, Bytes, HealthCheck, HealthTest};
 use std::time::SystemTime;
 
@@ -105,6 +105,7 @@ fn exit(code: i32) -> Exit {
         code,
         signal: (code > 128).then_some(code - 128),
         oom_killed: false,
+        oom_cause: OomCause::OwnLimit,
         reason: ExitReason::Exited,
         at: SystemTime::UNIX_EPOCH,
     }
@@ -167,7 +168,19 @@ fn exits_are_described() {
         oom_killed: true,
         ..lost.clone()
     };
+    let caused_by = |oom_cause| Exit {
+        oom_cause,
+        ..oom.clone()
+    };
     for (exit, expect) in [
+        (
+            caused_by(OomCause::Node),
+            "out of memory: the kernel killed a process because the node had no memory left for tasks (exit code 137); limit the node's largest tasks, or add a node",
+        ),
+        (
+            caused_by(OomCause::Unknown),
+            "out of memory: the kernel killed a process at the limit of 64MiB or at the limit that the node's tasks share (exit code 137); raise the memory limit if the node has room",
+        ),
         (exit(3), "exited with code 3"),
         (exit(139), "killed by SIGSEGV (exit code 139)"),
         (

@@ -82,6 +82,7 @@ async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome
         registries: Default::default(),
         cdi_dirs: Vec::new(),
         favordynmods: false,
+        reserved_memory: None,
     })
     .await?;
     let config = WorkerConfig {

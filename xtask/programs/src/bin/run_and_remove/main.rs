@@ -60,6 +60,7 @@ async fn measure(dir: &Path, programs: &Path, image: &Path) -> Result<(), Box<dy
         registries: Default::default(),
         cdi_dirs: Vec::new(),
         favordynmods: false,
+        reserved_memory: None,
     })
     .await?;
     let archive = tokio::fs::File::open(image).await?;
