@@ -192,6 +192,12 @@ fn read_console_size(document: &Document) -> Option<ConsoleSize> {
     (document.config["Tty"] == true).then_some(size)
 }
 
+/// Returns whether these are the masked paths of release 0.3.0, which a client sends when it recreates an older container.
+fn is_former_default(masked: &[String]) -> bool {
+    let former = MASKED_PATHS.iter().filter(|path| **path != "/proc/interrupts");
+    masked.iter().eq(former)
+}
+
 fn read_sandbox(host: &Value, is_unconfined: bool, kernel: &Kernel) -> Sandbox {
     let custom = |key: &str, default: &[&str]| {
         let paths: Vec<String> = texts(&host[key]).map(str::to_owned).collect();
@@ -202,8 +208,19 @@ fn read_sandbox(host: &Value, is_unconfined: bool, kernel: &Kernel) -> Sandbox {
     Sandbox {
         host_uts: host["UTSMode"] == "host",
         private_cgroup_namespace: (!is_default).then_some(mode == "private"),
-        // A client that recreates a container of an earlier release sends that release's defaults.
-        masked_paths: custom("MaskedPaths", &MASKED_PATHS).filter(|paths| paths[..] != MASKED_PATHS[..11]),
+        masked_paths: custom("MaskedPaths", &MASKED_PATHS).filter(|paths| !is_former_default(paths)),
         read_only_paths: custom("ReadonlyPaths", &READ_ONLY_PATHS),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_whole_former_list_of_masked_paths_is_a_default() {
+        let paths = MASKED_PATHS.map(str::to_owned);
+        assert!(is_former_default(&paths[..11]));
+        assert!(!is_former_default(&paths[..10]));
     }
 }

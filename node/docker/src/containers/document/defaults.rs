@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 pub(in crate::containers) const DEFAULT_SHM_SIZE: i64 = 64 << 20;
 
-/// The paths that the runtime masks by default on every host. Release 0.3.0 lacked the last one.
+/// The paths that the runtime masks by default on every host.
 #[rustfmt::skip]
 pub(in crate::containers) const MASKED_PATHS: [&str; 12] = [
     "/proc/asound", "/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/latency_stats", "/proc/timer_list",
