@@ -1,7 +1,7 @@
 //! Makes a test host small: a cgroup with hard limits holds its daemon, and is the root of the cgroups that it sees.
 
-use crate::{Host, leftovers::remove_cgroups};
-use anyhow::{Context, Result, ensure};
+use crate::{Host, leftovers::remove_cgroups, read_tag};
+use anyhow::{Context, Result};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -67,16 +67,18 @@ impl Confinement {
         Ok(fs::read_to_string(self.file("pids.current")?)?.trim().parse()?)
     }
 
+    /// Returns the memory limit of the containers' parent cgroup, as the kernel shows it.
+    pub fn shared_memory_limit(&self, host: &Host) -> Result<String> {
+        let tag = read_tag(&host.state_dir()).context("the host has no tag")?;
+        let file = |name| self.file(&format!("shoal-{tag}/{name}"));
+        let file = file("memory.max").or_else(|_absent| file("memory.limit_in_bytes"))?;
+        Ok(fs::read_to_string(file)?.trim().to_owned())
+    }
+
     /// Moves the daemon into the cgroups. Helpers that it starts later inherit them.
     fn admit(&self, daemon: u32) -> Result<()> {
         for directory in &self.directories {
-            let file = directory.join(DAEMON).join("cgroup.procs");
-            fs::write(&file, daemon.to_string())?;
-            ensure!(
-                !fs::read_to_string(&file)?.is_empty(),
-                "{} is empty",
-                file.display()
-            );
+            fs::write(directory.join(DAEMON).join("cgroup.procs"), daemon.to_string())?;
         }
         Ok(())
     }

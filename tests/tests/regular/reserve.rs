@@ -1,7 +1,9 @@
 //! A small node whose tasks take all the CPU, memory and processes that they can get.
 
 use anyhow::{Result, ensure};
-use shoal_tests::{Confinement, Host, HostOptions, curl, json_lines, text, wait_for};
+use shoal_tests::{
+    Confinement, Host, HostOptions, SLEEP, WAIT_TIMEOUT, curl, json_lines, text, until, wait_for,
+};
 
 const MEMORY: u64 = 512 << 20;
 /// Tasks get half of these.
@@ -10,11 +12,16 @@ const PROCESSES: u64 = 400;
 const SERVER: &str = "echo served >/tmp/index.html; exec httpd -f -p 8000 -h /tmp";
 /// The loops end by themselves, even if the test is killed.
 const BUSY_LOOPS: &str =
-    "for i in 1 2 3 4 5 6 7 8; do timeout 60 sh -c 'while :; do :; done' & done; exec sleep 300";
+    "for i in 1 2 3 4 5 6 7 8; do timeout 120 sh -c 'while :; do :; done' & done; exec sleep 300";
 /// The subshell ends when it cannot fork. The four placeholders then leave room for the server, which forks for each request.
 const FORK_LOOP: &str = "for i in 1 2 3 4; do sleep 300 & spare=\"$spare $!\"; done; \
                          (i=0; while [ $i -lt 500 ]; do sleep 300 & i=$((i+1)); done); \
                          kill $spare; wait $spare; echo exhausted; exec sleep 300";
+
+/// Returns the listed problems, which make the command fail.
+fn status(host: &Host) -> Result<String> {
+    Ok(String::from_utf8(host.shoal_output(&["status"])?.stdout)?)
+}
 
 #[test]
 fn a_node_outlasts_tasks_that_exhaust_it() -> Result<()> {
@@ -27,7 +34,7 @@ fn a_node_outlasts_tasks_that_exhaust_it() -> Result<()> {
     host.create("web", &routed, &["sh", "-c", SERVER])?;
     let (net, web) = (host.net()?, host.running("web", 1)?);
     let page = || curl(&net, "127.0.0.1", "-kL http://shop.localhost/");
-    let status = || Ok(String::from_utf8(host.shoal_output(&["status"])?.stdout)?);
+    let status = || status(&host);
     wait_for("served", page)?;
     ensure!(!status()?.contains("shared limit"));
 
@@ -60,5 +67,35 @@ fn a_node_outlasts_tasks_that_exhaust_it() -> Result<()> {
     ensure!(text(&nodes[0], "Status") == "Ready", "{nodes:#?}");
     // A node that was down, even briefly, would have lost this task.
     ensure!(host.running("web", 1)? == web && host.tasks("web")?.len() == 1);
+    host.finish()
+}
+
+#[test]
+fn a_new_limit_spares_running_tasks() -> Result<()> {
+    let mut host = Host::new("new-reserve", HostOptions::default())?;
+    host.set_daemon_args(&["--reserved-memory", "0"]);
+    let confinement = Confinement::start(&mut host, MEMORY, PROCESSES)?;
+    host.import_busybox("busybox:1")?;
+    host.create("small", &[], &SLEEP)?;
+    // `dd` fills its buffer before it writes, and then blocks on the pipe.
+    let holds = "dd if=/dev/zero bs=160M count=1 | { head -c 1 >/dev/null; echo holding; sleep 300; }";
+    host.create("large", &[], &["sh", "-c", holds])?;
+    wait_for("holding", || host.shoal(&["service", "logs", "large"]))?;
+    let large = host.running("large", 1)?;
+
+    host.set_daemon_args(&["--reserved-memory", "384m"]);
+    host.restart_daemon()?;
+    wait_for("128MiB of memory, which applies once they use less", || {
+        status(&host)
+    })?;
+    ensure!(host.running("large", 1)? == large);
+    host.shoal(&["exec", &large[0], "pidof", "dd"])?;
+
+    host.shoal(&["service", "rm", "large"])?;
+    until("the limit to apply", WAIT_TIMEOUT, || {
+        ensure!(confinement.shared_memory_limit(&host)? == (128 << 20).to_string());
+        ensure!(!status(&host)?.contains("shared limit"));
+        Ok(())
+    })?;
     host.finish()
 }

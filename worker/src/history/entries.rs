@@ -49,7 +49,9 @@ impl Entry {
         let limit = match (posted.task.spec.container.limits.memory, cause) {
             (None, _) | (_, OomCause::Node) => "its node ran out of memory".to_owned(),
             (Some(limit), OomCause::OwnLimit) => format!("out of memory at its limit of {limit}"),
-            (Some(limit), OomCause::Unknown) => format!("out of memory at its limit of {limit} or its node's"),
+            (Some(limit), OomCause::Unknown) => {
+                format!("out of memory at its limit of {limit} or its node's")
+            }
         };
         let detail = format!(
             "a process was killed: {limit} ({} in this task)",
