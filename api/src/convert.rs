@@ -33,7 +33,9 @@ mod tables;
 mod task;
 #[cfg(test)]
 mod tests;
+mod update;
 mod user;
+mod verdict;
 mod wire;
 
 pub use batch::snapshot_batches;

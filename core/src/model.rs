@@ -32,6 +32,7 @@ mod outcome;
 pub mod payload;
 mod port_source;
 pub mod project;
+mod quota;
 pub mod reason_texts;
 pub mod resources;
 pub mod rights;
@@ -65,7 +66,9 @@ pub use backup::{
 };
 pub use bytes::Bytes;
 pub use certificate::{AcmeAccount, AcmeOrder, HostCertificate, IssuedCertificate};
-pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, Hold, IMPLICIT_LABEL, JoinTokens};
+pub use cluster::{
+    Cluster, ClusterSpec, ClusterStatus, DEFAULT_PIDS_LIMIT, ExternalCa, Hold, IMPLICIT_LABEL, JoinTokens,
+};
 pub use condition::NodeCondition;
 pub use container::{
     AWAITS_CLIENT, BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest,
@@ -105,6 +108,7 @@ pub use project::{
     PROJECT_CHOSEN_LABEL, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL,
     built_image, built_stack, file_identity, is_project_image, project_digest, project_stack,
 };
+pub use quota::Quota;
 pub use resources::{CpuNanos, Resources};
 pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
 pub use route::{
@@ -112,7 +116,7 @@ pub use route::{
     RoutingSettings, RoutingSpec,
 };
 pub use route_options::{ANY_HOST, PathMatch, RouteOptions, RoutingOptions};
-pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox};
+pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox, UserNamespace, UserNamespaceSupport};
 pub use service::{
     Dependency, FINISHES, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec,
     Protocol, PublishedPort, REMOVE_AT_END, RUN_OF, Removal, RestartCondition, RestartPolicy, Revision,

@@ -13,6 +13,7 @@ pub(crate) mod node_health;
 pub(crate) mod orchestrator;
 pub(crate) mod outcome;
 pub mod planner;
+pub mod quota;
 pub(crate) mod reaper;
 pub mod rebalancer;
 pub mod restart;

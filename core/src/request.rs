@@ -31,6 +31,7 @@ mod pause;
 mod payload;
 mod previous_spec;
 pub(crate) mod privileges;
+mod quota;
 pub mod rejection;
 mod replicas;
 mod response;
@@ -45,6 +46,7 @@ mod tests;
 mod transaction;
 mod trust;
 mod user;
+mod user_namespaces;
 pub mod validate;
 mod volume_operation;
 mod volume_owners;
@@ -55,12 +57,12 @@ use crate::{
     data::mirror::placement::Probes,
     model::{
         Availability, Cluster, ClusterSpec, IdGen, Labels, ManagerStatus, NetworkSpec, Node, NodeId,
-        NodeSpec, PayloadContent, PayloadKind, PayloadSpec, Role, ServiceSpec, StackSpec, Timestamp, Version,
-        WallTime,
+        NodeSpec, PayloadContent, PayloadKind, PayloadSpec, Quota, Role, ServiceSpec, StackSpec, Timestamp,
+        Version, WallTime,
     },
     plan::allocator::TableProgress,
     request::rejection::{Rejection, RejectionCode},
-    review::{Gate, Transition},
+    review::{Gate, Transition, quotas},
     store::{Change, StoreView, format, resolve::ContainerScope, transfer::NodeContainers},
 };
 pub use alert::AlertChange;
@@ -261,6 +263,11 @@ pub enum Request {
         name: String,
         change: AlertChange,
     },
+    ChangeQuota {
+        stack: String,
+        /// The bounds to change, as in [`Quota::updated`]. `None` removes the quota.
+        change: Option<Quota>,
+    },
     ChangeVolumes(VolumeChange),
     ChangeMirror {
         name: String,
@@ -348,6 +355,15 @@ impl Request {
         }
     }
 
+    /// Returns whether quotas bind the request, as they do an operator and the autoscaler.
+    fn is_bound_by_quotas(&self) -> bool {
+        match self {
+            Self::AsUser { .. } | Self::ChangeAutomation(AutomationChange::Scale { .. }) => true,
+            Self::WithMirrors { request, .. } => request.is_bound_by_quotas(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the request only removes tasks, whose files may be what has filled a disk.
     pub fn frees_space(&self) -> bool {
         match self {
@@ -388,6 +404,7 @@ pub fn plan(
     route_conflicts::check(view, &after, &changes)?;
     crate::plan::upgrade::check_limits(view, &changes)?;
     hook::check_references(view, &after)?;
+    user_namespaces::check_sharing(view, &after, &changes)?;
     affinity_conflicts::check(view, &after, &changes)?;
     second_writers::check(view, &after, request, &changes)?;
     if changes.len() > MAX_CHANGES {
@@ -405,16 +422,19 @@ pub fn plan(
         Response::Stack { id, .. } => after.stack(id),
         _ => None,
     };
+    let transition = Transition {
+        before: view,
+        after: &after,
+        changes: &changes,
+        stack: stack.map(AsRef::as_ref),
+        is_rollback: request.is_rollback(),
+    };
+    let over_quota = quotas::check(&transition, request.is_bound_by_quotas())?;
     if let Response::Service { findings, .. } | Response::Stack { findings, .. } = &mut response {
-        let transition = Transition {
-            before: view,
-            after: &after,
-            changes: &changes,
-            stack: stack.map(AsRef::as_ref),
-            is_rollback: request.is_rollback(),
-        };
-        findings.extend(transition.findings());
+        findings.extend(transition.findings().into_iter().chain(over_quota));
         gate.check(findings)?;
+    } else if let Response::Scaled { findings, .. } = &mut response {
+        findings.extend(over_quota);
     }
     Ok((changes, response))
 }
@@ -497,6 +517,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::ChangeTrust(change) => trust::change(tx, change),
         Request::ChangeUser(change) => user::change(tx, change),
         Request::ChangeAlert { name, change } => alert::change(tx, name, change),
+        Request::ChangeQuota { stack, change } => quota::change(tx, stack, *change),
         Request::ChangeBackupStore(change) => backup_store::change(tx, change),
         Request::ChangeVolumes(change) => volume_record::change(tx, change),
         Request::ChangeMirror { name, change, probes } => {

@@ -11,6 +11,7 @@ mod finding;
 mod limits;
 mod mounts;
 pub mod proxies;
+pub(crate) mod quotas;
 mod renames;
 mod routes;
 pub(crate) mod specs;

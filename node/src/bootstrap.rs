@@ -330,7 +330,7 @@ fn availability(requested: v1::Availability) -> Availability {
 
 /// Builds and validates the spec of a new cluster, before anything is created.
 fn cluster_spec(request: &v1::InitRequest) -> Result<ClusterSpec, Status> {
-    let default = ClusterSpec::default();
+    let default = ClusterSpec::initial();
     let name = if request.name.is_empty() {
         &default.name
     } else {
@@ -346,8 +346,6 @@ fn cluster_spec(request: &v1::InitRequest) -> Result<ClusterSpec, Status> {
         snapshot_interval: request.snapshot_interval.unwrap_or(default.snapshot_interval),
         max_snapshots: request.max_snapshots.unwrap_or(default.max_snapshots),
         autolock: request.autolock,
-        // A new cluster has no administrator certificates from older releases, so it need not accept them.
-        legacy_admins: false,
         external_cas: request.external_cas.iter().cloned().map(Into::into).collect(),
         task_history_limit: request.task_history_limit.unwrap_or(default.task_history_limit),
         heartbeat_period: request

@@ -282,10 +282,7 @@ impl Roles {
         }
         if self.config.dev {
             let spec = InitSpec {
-                cluster: ClusterSpec {
-                    legacy_admins: false,
-                    ..ClusterSpec::default()
-                },
+                cluster: ClusterSpec::initial(),
                 listen: None,
                 advertise: self.config.advertise.clone(),
                 data_path: None,

@@ -466,6 +466,9 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         released_data: on_disk.released,
         conditions: [].into(),
         filling_service: None,
+        user_namespaces: Some(shoal_core::model::UserNamespaceSupport {
+            obstacle: Some("unsupported".to_owned()),
+        }),
         encryption: None,
         paths: BTreeMap::new(),
         host_paths: BTreeMap::new(),

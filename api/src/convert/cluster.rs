@@ -6,7 +6,7 @@ use super::codecs::{EmptyIsNone, OmitDefault, Or, OrDefault};
 use crate::v1;
 use shoal_core::model::{
     AlertFormat, AlertReceiver, AlertSpec, ApprovedImage, Cluster, ClusterSpec, ClusterStatus, ExternalCa,
-    Hold, JoinTicket, JoinTokens, Meta, RootRotation, RotationPhase, Trust,
+    Hold, JoinTicket, JoinTokens, Meta, Quota, RootRotation, RotationPhase, Trust,
 };
 
 wire_struct!(infallible Meta <=> v1::Meta {
@@ -64,6 +64,8 @@ wire_struct!(ClusterSpec <=> v1::ClusterSpec {
     backup,
     routing with OmitDefault,
     dashboard_host with OmitDefault,
+    default_pids_limit,
+    operator_userns,
 });
 
 wire_tuple!(v1::ExternalCas { list } <=> Vec<ExternalCa>);
@@ -92,9 +94,16 @@ wire_struct!(ClusterStatus <=> v1::ClusterStatus {
     addresses,
     incarnations,
     trust with OmitDefault,
+    quotas,
 } flatten join_tokens: JoinTokens {
     worker <=> worker_join_secret,
     manager <=> manager_join_secret,
+});
+
+wire_struct!(infallible Quota <=> v1::Quota {
+    memory <=> memory_bytes,
+    cpu <=> cpu_nanos,
+    replicas,
 });
 
 wire_struct!(Trust <=> v1::Trust {

@@ -11,11 +11,12 @@ use crate::v1;
 use shoal_core::model::{
     BindRecursive, BlockIo, CgroupSettings, ConsoleSize, ContainerSpec, Device, DeviceIo, DnsSpec,
     HealthCheck, HealthTest, Hook, IpcMode, Limits, LiveLimits, LogSpec, Mount, MountSource, NetworkMode,
-    Propagation, Sandbox, Ulimit, VolumeDriver,
+    Propagation, Sandbox, Ulimit, UserNamespace, VolumeDriver,
 };
 
 same_variants!(NetworkMode, v1::NetworkMode, Networks, Host, None, Service);
 same_variants!(IpcMode, v1::IpcMode, Private, Host, None);
+same_variants!(UserNamespace, v1::UserNamespace, Host, Private);
 same_variants!(Propagation, v1::Propagation, Private, Slave, Shared);
 same_variants!(
     BindRecursive,
@@ -88,6 +89,7 @@ wire_struct!(ContainerSpec <=> v1::ContainerSpec {
     console_size,
     literal,
     probe,
+    user_namespace,
 });
 
 wire_struct!(CgroupSettings <=> v1::CgroupSettings {

@@ -5,6 +5,7 @@ use crate::v1;
 use shoal_core::model::{
     Availability, DataRecord, HostPath, ManagerStatus, Node, NodeCondition, NodeDescription, NodeEncryption,
     NodeProblem, NodeProblemKind, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Resources, Role,
+    UserNamespaceSupport,
 };
 use std::net::IpAddr;
 
@@ -59,9 +60,14 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
     released_data,
     conditions,
     filling_service,
+    user_namespaces,
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,
+});
+
+wire_struct!(UserNamespaceSupport <=> v1::UserNamespaceSupport {
+    obstacle,
 });
 
 wire_struct!(DataRecord <=> v1::DataRecord {

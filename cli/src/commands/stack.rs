@@ -16,6 +16,7 @@ mod maintenance;
 mod pause;
 mod project;
 mod ps;
+mod quota;
 mod review;
 mod rm;
 mod rollback;
@@ -61,6 +62,9 @@ pub(crate) enum StackCommand {
     /// Make the routes of a stack answer 503, or serve them again
     #[command(subcommand)]
     Maintenance(maintenance::MaintenanceCommand),
+    /// Limit the memory, CPUs and replicas of stacks
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
     /// Remove one or more stacks
     #[command(visible_aliases = ["remove", "down"], after_help = examples::STACK_RM)]
     Rm(rm::RmArgs),
@@ -80,6 +84,7 @@ pub(crate) async fn run(client: &Client, command: StackCommand) -> Result<()> {
         StackCommand::Pause(args) => pause::pause(client, args).await,
         StackCommand::Resume(args) => pause::resume(client, args).await,
         StackCommand::Maintenance(command) => maintenance::run(client, command).await,
+        StackCommand::Quota(command) => quota::run(client, command).await,
         StackCommand::Rm(args) => rm::run(client, args).await,
     }
 }

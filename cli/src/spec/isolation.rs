@@ -13,7 +13,7 @@ use super::{
 use crate::complete::keywords;
 use clap::Args;
 use shoal_core::model::{
-    ContainerSpec, GpuChoice, GpuRequest, IpcMode, MacAddress,
+    ContainerSpec, GpuChoice, GpuRequest, IpcMode, MacAddress, UserNamespace,
     seccomp::Seccomp,
     syntax::{self, DeviceRef, SecurityOpt, decode, is_device_permissions},
 };
@@ -38,6 +38,9 @@ pub(crate) struct IsolationFlags {
     /// IPC namespace to use: private (default), host, or container:SERVICE to share another service's
     #[arg(long, value_name = "MODE", value_parser = parse_namespace, add = keywords(&["host", "private"]))]
     ipc: Option<Namespace>,
+    /// User namespace to use: private (or auto), in which root is not the host's root, or host
+    #[arg(long, value_name = "MODE", value_parser = super::values::one_of(UserNamespace::NAMES))]
+    userns: Option<UserNamespace>,
     /// CPUs in which to allow execution (0-3, 0,1)
     #[arg(long, value_name = "CPUS", value_parser = parse_cpuset)]
     cpuset_cpus: Option<String>,
@@ -154,6 +157,7 @@ impl IsolationFlags {
             };
             container.ipc_service = ipc.service();
         }
+        container.user_namespace = self.userns.or(container.user_namespace);
         if let Some(cpus) = &self.cpuset_cpus {
             container.cpuset = (!cpus.is_empty()).then(|| cpus.clone());
         }

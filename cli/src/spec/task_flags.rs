@@ -97,9 +97,9 @@ struct ResourceFlags {
     /// Limit memory (0 = unlimited)
     #[arg(long, value_name = "BYTES")]
     limit_memory: Option<Bytes>,
-    /// Limit maximum number of processes (0 = unlimited)
-    #[arg(long, value_name = "NUMBER")]
-    limit_pids: Option<u64>,
+    /// Limit maximum number of processes (0 = the cluster's default, -1 = unlimited)
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = clap::value_parser!(i64).range(-1..))]
+    limit_pids: Option<i64>,
     /// Reserve CPUs
     #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]
     reserve_cpu: Option<CpuNanos>,
@@ -269,7 +269,7 @@ impl ResourceFlags {
             limits.memory = (memory.0 > 0).then_some(memory);
         }
         if let Some(pids) = self.limit_pids {
-            limits.pids = (pids > 0).then_some(pids);
+            limits.pids = shoal_core::model::Limits::pids_from_number(pids);
         }
         set(&mut spec.task.reservations.cpu, self.reserve_cpu);
         set(&mut spec.task.reservations.memory, self.reserve_memory);

@@ -151,15 +151,9 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
         add(name, value);
     }
     add("Host access", host_access(container).join(", "));
-    let limits = &container.limits;
-    add(
-        "Memory limit",
-        limits.memory.map(|bytes| human_size(bytes.0)).unwrap_or_default(),
-    );
-    add(
-        "Pids limit",
-        limits.pids.map(|pids| pids.to_string()).unwrap_or_default(),
-    );
+    for (name, value) in confinement(container) {
+        add(name, value);
+    }
     add("Reserved", format_reservations(&spec.task));
     add("Networks", describe_networks(spec));
     add("Endpoint mode", spec.endpoint_mode.name().to_owned());
@@ -169,6 +163,21 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     add("Routes", join(&spec.routing.routes));
     add("Created", ago(service.meta.created_at, now));
     crate::output::fields(lines)
+}
+
+fn confinement(container: &ContainerSpec) -> [(&'static str, String); 3] {
+    let users = container.user_namespace.map_or("", |mode| mode.name());
+    let memory = container.limits.memory.map(|bytes| human_size(bytes.0));
+    let pids = match container.limits.pids {
+        None => String::new(),
+        Some(0) => "unlimited".to_owned(),
+        Some(pids) => pids.to_string(),
+    };
+    [
+        ("User namespace", users.to_owned()),
+        ("Memory limit", memory.unwrap_or_default()),
+        ("Pids limit", pids),
+    ]
 }
 
 fn automation(spec: &AutomationSpec) -> [(&'static str, String); 4] {

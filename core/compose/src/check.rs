@@ -78,6 +78,7 @@ const SERVICE_KEYS: &[(&str, &[&str])] = &[
         "task.container.cdi",
         &["gpus", "deploy.resources.reservations.devices", "devices"],
     ),
+    ("task.container.user_namespace", &["userns_mode"]),
     ("task.container.apparmor", &["security_opt"]),
     ("task.container.seccomp_profile", &["security_opt"]),
     (

@@ -22,7 +22,7 @@ use crate::{
 use serde_json::{Value, json};
 use shoal_core::model::{
     BlockIo, CdiDevices, CgroupSettings, ContainerSpec, Hook, IpcMode, Labels, Limits, LogSpec, NetworkMode,
-    PayloadKey, PayloadKind, Sandbox,
+    PayloadKey, PayloadKind, Sandbox, UserNamespace,
 };
 
 /// Writes a container spec. `keys` holds the resolved secrets and configs in the spec's order, or is empty if
@@ -35,7 +35,7 @@ pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dia
         ulimits, oom_score_adj,
         // Docker's services lack these.
         domainname, mac_address, shm_size, privileged, devices, device_rules, cdi, host_pid, pid_service, ipc,
-        ipc_service, cpuset, cpu_shares, oom_kill_disable, annotations, post_start, pre_stop, block_io,
+        ipc_service, cpuset, cpu_shares, oom_kill_disable, annotations, post_start, pre_stop, block_io, user_namespace,
         // Set only through Docker's API for standalone containers, which reports them itself.
         cgroup: _, sandbox: _, unset_env: _, console_size: _, literal: _,
         // Written by `service::routing`.
@@ -89,6 +89,7 @@ pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dia
                 "DeviceRequests": devices::write_requests(cdi),
                 "PidMode": namespace_mode(*host_pid, pid_service.as_deref()),
                 "IpcMode": namespace_mode(*ipc == IpcMode::Host, ipc_service.as_deref()),
+                "UsernsMode": user_namespace.map(UserNamespace::name),
                 "CpusetCpus": cpuset,
                 "CpuShares": cpu_shares,
                 "OomKillDisable": oom_kill_disable,
@@ -156,6 +157,7 @@ pub(crate) fn read(mut fields: Fields) -> Result<ContainerSpec, ReadError> {
         console_size: None,
         literal: false,
         probe: None,
+        user_namespace: None,
         system_paths_unconfined: false,
         network_service: None,
         // Set by `privileges::read`.

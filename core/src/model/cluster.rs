@@ -13,6 +13,10 @@ use std::{collections::BTreeMap, time::Duration};
 /// Docker's clients, is in no swarm.
 pub const IMPLICIT_LABEL: &str = "shoal.alone";
 
+/// The limit on a task's processes and threads in a new cluster. Podman's 2048 is too few for large JVMs and databases, and
+/// systemd gives a unit 4915 if the kernel has the traditional 32768 process IDs. One task gets a quarter of those.
+pub const DEFAULT_PIDS_LIMIT: u64 = 8192;
+
 /// The singleton cluster object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
@@ -59,15 +63,29 @@ pub struct ClusterSpec {
     /// The host at which managers serve the dashboard over HTTPS, or empty.
     #[serde(default)]
     pub dashboard_host: String,
+    /// The limit on the processes of a task whose spec has none. The dispatcher adds it to the assignments.
+    #[serde(default)]
+    pub default_pids_limit: Option<u64>,
+    /// Whether the services of operators' stacks get private user namespaces.
+    #[serde(default)]
+    pub operator_userns: bool,
 }
 
 impl ClusterSpec {
+    /// Returns the settings of a new cluster. `default` has those of a cluster from before each setting existed.
+    pub fn initial() -> Self {
+        Self {
+            legacy_admins: false,
+            default_pids_limit: Some(DEFAULT_PIDS_LIMIT),
+            ..Self::default()
+        }
+    }
+
     /// Returns the settings of a new implicit cluster.
     pub fn implicit() -> Self {
         Self {
             labels: [(IMPLICIT_LABEL.to_owned(), String::new())].into(),
-            legacy_admins: false,
-            ..Self::default()
+            ..Self::initial()
         }
     }
 
@@ -103,6 +121,8 @@ impl Default for ClusterSpec {
             backup: None,
             routing: RoutingSettings::default(),
             dashboard_host: String::new(),
+            default_pids_limit: None,
+            operator_userns: false,
         }
     }
 }
@@ -143,6 +163,9 @@ pub struct ClusterStatus {
     pub addresses: BTreeMap<std::net::IpAddr, super::FloatingAddress>,
     #[serde(default)]
     pub trust: super::Trust,
+    /// By the name of the stack, which need not exist.
+    #[serde(default)]
+    pub quotas: BTreeMap<String, super::Quota>,
 }
 
 impl ClusterStatus {

@@ -5,7 +5,7 @@
 
 use super::{
     Bytes, CdiDevices, CgroupSettings, ConsoleSize, CpuNanos, Labels, MacAddress, NetworkProbe,
-    PROJECT_SEED_LABEL, PayloadUse, Sandbox, project_digest,
+    PROJECT_SEED_LABEL, PayloadUse, Sandbox, UserNamespace, project_digest,
 };
 use crate::model::seccomp::Seccomp;
 use serde::{Deserialize, Serialize};
@@ -128,6 +128,8 @@ pub struct ContainerSpec {
     /// Replaces the test of the health check.
     #[serde(default)]
     pub probe: Option<NetworkProbe>,
+    /// Unset means the host's. The managers have already applied the cluster's default to a stored spec.
+    pub user_namespace: Option<UserNamespace>,
 }
 
 impl ContainerSpec {
@@ -145,6 +147,28 @@ impl ContainerSpec {
     pub fn shares_with(&self) -> Option<&str> {
         let named = [&self.network_service, &self.pid_service, &self.ipc_service];
         named.into_iter().flatten().next().map(String::as_str)
+    }
+
+    pub fn has_private_users(&self) -> bool {
+        self.user_namespace == Some(UserNamespace::Private)
+    }
+
+    /// Returns the first option that needs the host's user namespace, as a compose file spells it.
+    pub fn option_with_host_users(&self) -> Option<&'static str> {
+        let options = [
+            (self.privileged, "privileged"),
+            (self.network == NetworkMode::Host, "network_mode: host"),
+            (self.host_pid, "pid: host"),
+            (self.ipc == IpcMode::Host, "ipc: host"),
+            (self.sandbox.host_uts, "uts: host"),
+            (
+                self.sandbox.private_cgroup_namespace == Some(false),
+                "cgroup: host",
+            ),
+        ];
+        options
+            .into_iter()
+            .find_map(|(is_set, name)| is_set.then_some(name))
     }
 
     /// Returns the images that a node needs, with their digests if known: the container's image first, then
@@ -434,7 +458,15 @@ pub enum NetworkMode {
 pub struct Limits {
     pub cpu: Option<CpuNanos>,
     pub memory: Option<Bytes>,
+    /// Absent means the cluster's default, and 0 means unlimited.
     pub pids: Option<u64>,
+}
+
+impl Limits {
+    /// Converts a limit on processes as users write it: 0 for the cluster's default, and -1 for none.
+    pub fn pids_from_number(number: i64) -> Option<u64> {
+        (number != 0).then(|| u64::try_from(number).unwrap_or(0))
+    }
 }
 
 /// A soft and a hard resource limit of the process, in the unit of the limit.

@@ -125,6 +125,7 @@ fn changed(old: &ContainerSpec, new: &ContainerSpec) -> Vec<Field> {
         console_size => keyed("console size", 13),
         literal => keyed("templates", 13),
         probe => keyed("health", 15),
+        user_namespace => keyed("userns_mode", format::ISOLATION),
     })
 }
 

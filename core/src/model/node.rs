@@ -46,6 +46,18 @@ impl Node {
             && !self.status.avoided
     }
 
+    /// Returns the reason why the node cannot run containers in private user namespaces.
+    pub fn user_namespace_obstacle(&self) -> Option<&str> {
+        match self
+            .description
+            .as_ref()
+            .and_then(|own| own.user_namespaces.as_ref())
+        {
+            Some(support) => support.obstacle.as_deref(),
+            None => Some("its version of Shoal is too old"),
+        }
+    }
+
     /// Returns the conditions that the node reports. Those of a node that is not ready are outdated.
     pub fn conditions(&self) -> impl Iterator<Item = NodeCondition> {
         let current = self
@@ -155,6 +167,9 @@ pub struct NodeDescription {
     /// While the disk is full, the service that has written much of it.
     #[serde(default)]
     pub filling_service: Option<super::ServiceId>,
+    /// Absent if the node's release has no user namespaces.
+    #[serde(default)]
+    pub user_namespaces: Option<super::UserNamespaceSupport>,
 }
 
 /// A fault on the data path from one node to another.

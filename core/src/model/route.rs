@@ -49,8 +49,8 @@ impl RoutingSpec {
         );
     }
 
-    /// Copies the options that a client of the last release drops when it sends a spec back.
-    pub fn keep_newest_options(&mut self, stored: &Self) {
+    /// Copies the options that a client from before entry format 18 drops when it sends a spec back.
+    pub fn keep_options_of_format_18(&mut self, stored: &Self) {
         self.publish_from.clone_from(&stored.publish_from);
         let mut known = Vec::from_iter(&stored.routes);
         for route in &mut self.routes {

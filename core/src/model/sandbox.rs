@@ -1,5 +1,5 @@
-//! Container settings that only Docker's standalone containers have: cgroup tuning, namespaces, system paths
-//! and the initial terminal size.
+//! A container's user namespace, and the settings that only Docker's standalone containers have: cgroup tuning, other
+//! namespaces, system paths and the initial terminal size.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,43 @@ pub struct Sandbox {
     pub masked_paths: Option<Vec<String>>,
     /// Replaces the default list of read-only paths.
     pub read_only_paths: Option<Vec<String>>,
+}
+
+/// The user namespace of a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UserNamespace {
+    /// The host's. It is stored only where it overrides the cluster's default for operators' stacks.
+    Host,
+    /// One in which no user is the host's root.
+    Private,
+}
+
+impl UserNamespace {
+    /// The values of `userns_mode`, `--userns` and `UsernsMode`. Podman calls a private namespace `auto`.
+    pub const NAMES: [(&str, Self); 3] = [
+        ("host", Self::Host),
+        ("private", Self::Private),
+        ("auto", Self::Private),
+    ];
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        let found = Self::NAMES.into_iter().find(|(known, _)| *known == name);
+        found.map(|(_, mode)| mode)
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Host => "host",
+            Self::Private => "private",
+        }
+    }
+}
+
+/// Whether a node can run containers in private user namespaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserNamespaceSupport {
+    /// The reason why it cannot, as one line of at most 1024 bytes.
+    pub obstacle: Option<String>,
 }
 
 /// The size of a terminal in characters.

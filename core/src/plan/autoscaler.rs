@@ -9,7 +9,12 @@ pub use meter::{LoadQuery, LoadSample, load_queries};
 
 use crate::{
     model::{AutoscaleSpec, CpuNanos, NodeId, Service, ServiceId, Timestamp},
-    plan::{canary, orchestrator::slot::is_updating, scheduler::filter::cores},
+    plan::{
+        canary,
+        orchestrator::slot::is_updating,
+        quota::{self, Ceiling},
+        scheduler::filter::cores,
+    },
     request::AutomationChange,
     store::StoreView,
 };
@@ -42,6 +47,8 @@ struct ScaleHistory {
     /// The replica counts within `GROWTH_PERIOD`.
     counts: VecDeque<(Timestamp, u32)>,
     explanation: String,
+    /// Set while the quota of the stack keeps the service below the needed count.
+    held_at: Option<Ceiling>,
 }
 
 impl Autoscaler {
@@ -60,7 +67,9 @@ impl Autoscaler {
         {
             let spec = service.spec.automation.autoscale.unwrap_or_default();
             let mut history = earlier.remove(&service.id).unwrap_or_default();
-            changes.extend(history.decide(service, &spec, &self.meter.load(view, service, &spec, now), now));
+            let load = self.meter.load(view, service, &spec, now);
+            let change = history.decide(service, &spec, &load, now);
+            changes.extend(history.apply_quota(view, service, change));
             self.services.insert(service.id.clone(), history);
         }
         changes
@@ -69,6 +78,16 @@ impl Autoscaler {
     /// Describes the service's last measured load, and any reason why the count differs from the needed one.
     pub fn explain(&self, service: &ServiceId) -> Option<&str> {
         Some(&self.services.get(service)?.explanation)
+    }
+
+    /// Returns the services that need more replicas than their quotas allow, each with its explanation.
+    pub fn held_by_quotas(&self) -> BTreeMap<ServiceId, String> {
+        let held = self
+            .services
+            .iter()
+            .filter(|(_, history)| history.held_at.is_some());
+        held.map(|(id, history)| (id.clone(), history.explanation.clone()))
+            .collect()
     }
 
     /// Records why a change from `evaluate` was not stored.
@@ -155,6 +174,34 @@ impl ScaleHistory {
             service: service.id.clone(),
             from,
             to,
+            reason: self.explanation.clone(),
+        })
+    }
+
+    /// Reduces a step upwards to the count that the stack's quota allows.
+    fn apply_quota(
+        &mut self,
+        view: &StoreView,
+        service: &Service,
+        change: Option<AutomationChange>,
+    ) -> Option<AutomationChange> {
+        self.held_at = None;
+        let Some(AutomationChange::Scale { from, to, .. }) = change else {
+            return change;
+        };
+        self.held_at = quota::ceiling(view, service).filter(|ceiling| ceiling.replicas < to);
+        let Some(Ceiling { replicas, resource }) = self.held_at else {
+            return change;
+        };
+        self.explanation = format!(
+            "{}; the stack's quota for {} stops it at {replicas} replicas instead of {to}",
+            self.explanation,
+            resource.name()
+        );
+        (replicas > from).then(|| AutomationChange::Scale {
+            service: service.id.clone(),
+            from,
+            to: replicas,
             reason: self.explanation.clone(),
         })
     }

@@ -120,16 +120,20 @@ pub(crate) fn with_status(service: &Service, status: CanaryStatus) -> Service {
     next
 }
 
-fn slot_numbers(service: &Service) -> impl Iterator<Item = u32> + use<> {
+/// Returns the number of the service's canary slots.
+pub(crate) fn count(service: &Service) -> u32 {
     let is_active = service
         .update
         .as_ref()
         .is_some_and(|update| update.canary.is_some());
-    let count = service
+    service
         .spec
         .routing
         .canary
         .filter(|_| is_active)
-        .map_or(0, |spec| spec.replicas);
-    (1..=count).map(|index| CANARY_SLOT_BASE + index)
+        .map_or(0, |spec| spec.replicas)
+}
+
+fn slot_numbers(service: &Service) -> impl Iterator<Item = u32> + use<> {
+    (1..=count(service)).map(|index| CANARY_SLOT_BASE + index)
 }

@@ -479,14 +479,14 @@ impl Scheduler {
         match self
             .table
             .get(node)
-            .map(|entry| filter::check(entry, requirements))
+            .map(|entry| (entry, filter::check(entry, requirements)))
         {
-            Some(Ok(())) => {
+            Some((_, Ok(()))) => {
                 let generic = self.place(node, requirements);
                 assign(draft, task, node.clone(), generic);
                 return;
             }
-            Some(Err(filter)) => rejections.add(filter, node),
+            Some((entry, Err(filter))) => rejections.add(filter, &entry.node),
             None => rejections.add_unschedulable(1),
         }
         mark_pending(
@@ -510,12 +510,12 @@ impl Scheduler {
 /// task, only `node` is checked.
 pub(crate) fn diagnose(table: &NodeTable, requirements: &Requirements, node: Option<&NodeId>) -> String {
     let free = "a node has room for it now";
-    if let Some((id, entry)) = node.and_then(|id| Some((id, table.get(id)?))) {
+    if let Some(entry) = node.and_then(|id| table.get(id)) {
         let mut rejections = Rejections::default();
         return match filter::check(entry, requirements) {
             Ok(()) => free.to_owned(),
             Err(filter) => {
-                rejections.add(filter, id);
+                rejections.add(filter, &entry.node);
                 rejections.describe(requirements)
             }
         };

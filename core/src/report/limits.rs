@@ -11,7 +11,7 @@ pub(crate) fn first_ignored<'a>(
     let needs = [
         (limits.memory.is_some(), NodeProblemKind::NoMemoryLimits),
         (limits.cpu.is_some(), NodeProblemKind::NoCpuLimits),
-        (limits.pids.is_some(), NodeProblemKind::NoProcessLimits),
+        (limits.pids > Some(0), NodeProblemKind::NoProcessLimits),
     ];
     needs.iter().find(|(is_set, _)| *is_set)?;
     let is_needed = |problem: &&NodeProblem| problem.kind().is_some_and(|kind| needs.contains(&(true, kind)));

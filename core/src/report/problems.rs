@@ -7,15 +7,20 @@ mod credentials;
 mod data;
 mod mirrors;
 mod nodes;
+mod quotas;
 mod redaction;
 mod services;
 
+pub(super) use credentials::is_expiring;
+pub(super) use data::BackupFault;
+pub use quotas::of_quota;
 pub use redaction::redact;
 pub use services::of_service;
 
 use crate::{
     model::{
-        HostCertificate, NodeId, Stack, Timestamp, UserRights, WallTime, calendar::format_utc, reason_texts,
+        HostCertificate, NodeId, ServiceId, Stack, Timestamp, UserRights, WallTime, calendar::format_utc,
+        reason_texts,
     },
     routing::routes,
     store::{Object, StoreView, user_scope},
@@ -65,6 +70,8 @@ pub struct Observations<'a> {
     /// The Raft ids of the managers that do not respond.
     pub silent_managers: BTreeSet<u64>,
     pub conditions: ReportedConditions,
+    /// The services whose autoscaling a quota stops, with the autoscaler's explanations.
+    pub held_by_quotas: BTreeMap<ServiceId, String>,
 }
 
 /// Returns all problems, sorted by subject.
@@ -87,6 +94,7 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
     problems.extend(view.stacks().filter_map(|stack| of_maintenance(stack, seen.wall)));
     problems.extend(data::all(view));
     problems.extend(mirrors::all(view));
+    problems.extend(quotas::all(view, seen));
     problems.extend(credentials::all(view, seen));
     let receivers = view.cluster().into_iter().flat_map(|it| &it.status.alerts);
     problems.extend(

@@ -1,15 +1,21 @@
-//! Sums up the state of a service, a stack or a node in a word, for the dashboard.
+//! Sums up the state of a service, stack, node, task, backup or certificate in a word, for the dashboard.
 //!
 //! A service that has a [problem](super::problems) is never shown as healthy.
 
-use super::{explain, problems};
+use super::{
+    explain,
+    problems::{self, BackupFault},
+};
 use crate::{
-    model::{Availability, Node, NodeState, Service, Stack, Timestamp, UpdateState},
+    model::{
+        Availability, BackupStatus, HostCertificate, Node, NodeState, Service, Stack, Task, TaskReason,
+        TaskState, Timestamp, UpdateState, WaitOwner, WallTime,
+    },
     plan::{canary, orchestrator::tasks::is_live},
     store::StoreView,
 };
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Verdict {
     pub tone: Tone,
     pub label: &'static str,
@@ -113,10 +119,80 @@ pub fn of_node(node: &Node) -> Verdict {
         Availability::Pause => (Tone::Idle, "Paused"),
         Availability::Active => (Tone::Good, "Ready"),
     };
+    without_counts(tone, label)
+}
+
+pub fn of_task(task: &Task) -> Verdict {
+    let state = task.status.state;
+    let needs_user = task
+        .wait
+        .as_ref()
+        .is_some_and(|wait| wait.code.owner() == WaitOwner::User);
+    let (tone, label) = match state {
+        TaskState::Failed | TaskState::Rejected => (Tone::Bad, state_label(state)),
+        TaskState::Running if !is_live(task) => (Tone::Idle, "Stopping"),
+        _ if !is_live(task) || state.is_terminal() || task.is_dormant() => (Tone::Idle, state_label(state)),
+        _ if task.status.reason() == Some(TaskReason::CheckFailing) => (Tone::Bad, "Unhealthy"),
+        _ if needs_user => (Tone::Warn, state_label(state)),
+        TaskState::Running => (Tone::Good, state_label(state)),
+        _ if task.restarts.streak > 0 => (Tone::Warn, "Restarting"),
+        _ => (Tone::Busy, state_label(state)),
+    };
+    without_counts(tone, label)
+}
+
+pub fn of_backup(status: &BackupStatus) -> Verdict {
+    let (tone, label) = match BackupFault::of(status) {
+        Some(BackupFault::Check) => (Tone::Bad, "Check failed"),
+        Some(BackupFault::Backup) => (Tone::Bad, "Backup failed"),
+        Some(BackupFault::Stalled) => (Tone::Bad, "Store not responding"),
+        Some(BackupFault::Retention) => (Tone::Warn, "Retention failed"),
+        Some(BackupFault::Late) => (Tone::Warn, "Backup late"),
+        None if status.last.is_some() => (Tone::Good, "Backed up"),
+        None => (Tone::Idle, "No backup"),
+    };
+    without_counts(tone, label)
+}
+
+/// Returns `None` if the host has neither a certificate nor a failed order.
+pub fn of_certificate(certificate: &HostCertificate, now: WallTime) -> Option<Verdict> {
+    let has_failed = !certificate.error.is_empty();
+    let (tone, label) = match &certificate.issued {
+        None if has_failed => (Tone::Bad, "Failed"),
+        None => return None,
+        Some(issued) if issued.not_after <= now => (Tone::Bad, "Expired"),
+        Some(issued) if has_failed || problems::is_expiring(issued.not_before, issued.not_after, now) => {
+            (Tone::Warn, "Valid")
+        }
+        Some(_) => (Tone::Good, "Valid"),
+    };
+    Some(without_counts(tone, label))
+}
+
+fn without_counts(tone: Tone, label: &'static str) -> Verdict {
     Verdict {
         tone,
         label,
         running: 0,
         desired: 0,
+    }
+}
+
+fn state_label(state: TaskState) -> &'static str {
+    match state {
+        TaskState::New => "New",
+        TaskState::Pending => "Pending",
+        TaskState::Assigned => "Assigned",
+        TaskState::Accepted => "Accepted",
+        TaskState::Preparing => "Preparing",
+        TaskState::Ready => "Ready",
+        TaskState::Starting => "Starting",
+        TaskState::Running => "Running",
+        TaskState::Complete => "Complete",
+        TaskState::Shutdown => "Shutdown",
+        TaskState::Failed => "Failed",
+        TaskState::Rejected => "Rejected",
+        TaskState::Remove => "Remove",
+        TaskState::Orphaned => "Orphaned",
     }
 }

@@ -15,7 +15,10 @@ use crate::{
         BackupHooks, Network, Protocol, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack, StackBackups,
         StackId, Task, UserRights, host_of, is_project_image, project_stack,
     },
-    request::rejection::{Rejection, RejectionCode},
+    request::{
+        rejection::{Rejection, RejectionCode},
+        user_namespaces,
+    },
     store::{
         Change, Object, StoreView,
         registry::{image_registry, login_registry},
@@ -219,6 +222,12 @@ impl<'a> Confinement<'a> {
                 return Ok(());
             }
             self.check_group(self.before, old).map_err(reserved)?;
+            // A rollback can lead to a revision from before the cluster's setting.
+            let [was, is] = [&**old, new].map(|service| service.spec.task.container.has_private_users());
+            options::reject_any([(
+                was && !is && user_namespaces::is_required(self.after),
+                user_namespaces::HOST_USERS,
+            )])?;
         }
         self.check_name("service", &new.spec.name, new.stack.as_ref())?;
         self.check_group(self.after, new)

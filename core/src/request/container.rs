@@ -83,7 +83,7 @@ pub(super) fn insert(
         spec.clone()
     };
     // Clients send a console size with every terminal, and resize the terminal after the start anyway.
-    let mut spec = spec.clone();
+    let mut spec = super::user_namespaces::decided(&tx.view, None, spec);
     spec.task
         .container
         .console_size
@@ -122,10 +122,12 @@ fn choose_node(view: &StoreView, spec: &ServiceSpec) -> PlanResult<ServiceSpec> 
         return Ok(spec);
     };
     let constraints = constraint::parse_all(&spec.task.placement.constraints);
+    let is_private = spec.task.container.has_private_users();
     let fits = |node: &&std::sync::Arc<Node>| {
         node.status.state == NodeState::Ready
             && node.spec.availability == Availability::Active
             && constraints.iter().all(|constraint| constraint.matches(node))
+            && (!is_private || node.user_namespace_obstacle().is_none())
     };
     let tasks = |node: &Node| view.tasks_on_node(&node.id).filter(|task| is_live(task)).count();
     let order = |node: &&std::sync::Arc<Node>| (node.id != standalone.node, tasks(node), node.id.clone());

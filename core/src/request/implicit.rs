@@ -51,7 +51,12 @@ fn dissolve(tx: &mut Transaction<'_>, node: &NodeId) -> PlanResult<()> {
         for role in [Role::Worker, Role::Manager] {
             cluster::rotate_join_token(tx, role)?;
         }
-        set_settings(tx, node, &ClusterSpec::implicit(), Availability::Active)?;
+        let spec = ClusterSpec {
+            // The containers keep running, and an upgraded cluster may be unable to store a limit.
+            default_pids_limit: view.default_pids_limit(),
+            ..ClusterSpec::implicit()
+        };
+        set_settings(tx, node, &spec, Availability::Active)?;
     }
     Ok(())
 }

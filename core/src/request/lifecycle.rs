@@ -66,7 +66,10 @@ pub(super) fn change(
         }
         ids.push(id.clone());
     }
-    Ok(Response::Scaled { ids })
+    Ok(Response::Scaled {
+        ids,
+        findings: Vec::new(),
+    })
 }
 
 /// Starts the service's replicas that were stopped or have ended. Returns whether it has any.

@@ -21,6 +21,7 @@ pub enum Response {
     /// The ids in request order.
     Scaled {
         ids: Vec<ServiceId>,
+        findings: Vec<Finding>,
     },
     Stack {
         id: StackId,

@@ -6,6 +6,7 @@
 use super::{
     Response, automation, check_version, endpoint, payload, previous_spec, routing, stack,
     transaction::{PlanResult, Transaction},
+    user_namespaces,
 };
 use crate::{
     model::{
@@ -43,7 +44,11 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec) -> PlanResult
     let stack = stack::from_label(tx, &spec.name, &spec.labels);
     let id = insert(
         tx,
-        spec.clone(),
+        user_namespaces::decided(
+            &tx.view,
+            stack.as_ref().map(|stack| stack.spec.name.as_str()),
+            spec,
+        ),
         stack.as_ref().map(|stack| (&stack.id, &stack.spec)),
     )?;
     let findings = specs::findings(spec);
@@ -73,7 +78,13 @@ pub(super) fn update(
         true => service.payloads.clone(),
         false => payload::resolve_versions(&tx.view, desired.spec, stack, &service.payloads)?,
     };
-    apply_update_with(tx, service, desired, (stack, Some(payloads)))?;
+    let spec = &user_namespaces::decided(&tx.view, stack.map(|stack| stack.name.as_str()), desired.spec);
+    apply_update_with(
+        tx,
+        service,
+        &ServiceUpdate { spec, ..*desired },
+        (stack, Some(payloads)),
+    )?;
     let mut findings = specs::findings(desired.spec);
     // Docker's `stack deploy` sends a count with every update, so another count is no error.
     let ignored =
@@ -201,7 +212,10 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> PlanR
             tx.put(next);
         }
     }
-    Ok(Response::Scaled { ids })
+    Ok(Response::Scaled {
+        ids,
+        findings: Vec::new(),
+    })
 }
 
 /// Rejects a service command on a standalone container, and suggests the container command.

@@ -89,7 +89,8 @@ pub(super) fn start(
                 .filter(|_| options.replica.is_none());
             let origin =
                 origin.ok_or_else(|| invalid("a service that is not deployed has no replicas".to_owned()))?;
-            let spec = job_spec(view, origin, options)?;
+            let mut spec = job_spec(view, origin, options)?;
+            super::user_namespaces::decide(view, Some(&file.name), &mut spec.task.container);
             service::check(&spec, Some(&file.name))?;
             service::check_shared(view, &spec)?;
             service::insert(tx, spec, Some((&stack, &file)))?

@@ -84,6 +84,13 @@ fn apply(
     skipped: &BTreeMap<String, Skip>,
 ) -> PlanResult<Response> {
     volumes::check_backup_stores(tx.base(), &stored)?;
+    for service in stored
+        .services
+        .values_mut()
+        .filter(|service| !skipped.contains_key(&service.name))
+    {
+        super::user_namespaces::decide(tx.base(), Some(&stored.name), &mut service.task.container);
+    }
     let old = tx.base().stack_by_name(&stored.name).cloned();
     let id = old
         .as_ref()

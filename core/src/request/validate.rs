@@ -133,16 +133,15 @@ pub fn description(description: &NodeDescription) -> Vec<FieldError> {
         errors.expected("volume_drivers", "at most 100 lines of at most 255 bytes", found);
     }
     for (n, problem) in description.problems.iter().enumerate() {
-        for (part, text) in [("what", &problem.what), ("remedy", &problem.remedy)] {
-            if text.len() > MAX_PROBLEM_BYTES || text.chars().any(char::is_control) {
-                let found = format!("{} bytes: {text:.64?}", text.len());
-                errors.expected(
-                    format!("problems[{n}].{part}"),
-                    "one line of at most 1024 bytes",
-                    found,
-                );
-            }
-        }
+        reported_line(&mut errors, &format!("problems[{n}].what"), &problem.what);
+        reported_line(&mut errors, &format!("problems[{n}].remedy"), &problem.remedy);
+    }
+    for obstacle in description
+        .user_namespaces
+        .iter()
+        .flat_map(|support| &support.obstacle)
+    {
+        reported_line(&mut errors, "user_namespaces.obstacle", obstacle);
     }
     named_devices(&mut errors, description);
     host_paths(&mut errors, description);
@@ -263,10 +262,28 @@ pub fn cluster(spec: &ClusterSpec) -> Vec<FieldError> {
     if spec.max_snapshots > 1000 {
         errors.expected("max_snapshots", "at most 1000", spec.max_snapshots);
     }
+    // A lower limit would break ordinary programs in the whole cluster at once. The kernel has at most 2^22 process IDs.
+    if let Some(limit) = spec
+        .default_pids_limit
+        .filter(|limit| !(64..=1 << 22).contains(limit))
+    {
+        errors.expected(
+            "default_pids_limit",
+            "64 to 4194304 processes, or no limit",
+            limit,
+        );
+    }
     external_ca::check(&mut errors, &spec.external_cas);
     routing::settings(&mut errors, &spec.routing);
     routing::dashboard_host(&mut errors, &spec.dashboard_host);
     errors.list
+}
+
+fn reported_line(errors: &mut FieldErrors, field: &str, text: &str) {
+    if text.len() > MAX_PROBLEM_BYTES || text.chars().any(char::is_control) {
+        let found = format!("{} bytes: {text:.64?}", text.len());
+        errors.expected(field, "one line of at most 1024 bytes", found);
+    }
 }
 
 /// Validates an update's external CAs against the cluster's root certificate.

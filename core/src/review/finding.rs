@@ -42,6 +42,8 @@ pub enum FindingCode {
     UnreadableFile,
     /// A setting cannot have its intended effect.
     IneffectiveSetting,
+    /// An administrator takes a stack beyond its quota. An operator is refused instead.
+    QuotaExceeded,
     /// The findings were lost with the first response to a request.
     ReviewLost,
     /// Data stays on its node without a service.
@@ -105,6 +107,7 @@ impl FindingCode {
             Self::RouteBypassed => ("route-bypassed", Level::Warning),
             Self::UnreadableFile => ("unreadable-file", Level::Warning),
             Self::IneffectiveSetting => ("ineffective-setting", Level::Warning),
+            Self::QuotaExceeded => ("quota-exceeded", Level::Warning),
             Self::ReviewLost => ("review-lost", Level::Warning),
             Self::DataUnused => ("data-unused", Level::Note),
             Self::UnpinnedImage => ("unpinned-image", Level::Note),

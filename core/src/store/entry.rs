@@ -37,7 +37,8 @@ use serde::{Deserialize, Serialize};
 /// - 17: roles, tokens, the stacks that volumes belong to, the dashboard's host
 /// - 18: data identities, backup histories, pins and excludes, alerts, floating addresses, options of routes,
 ///   DNS-01, and ports for one IP family or some subnets
-/// - 19: the outcomes of revisions, the revisions of a deploy, who began a rollback, and typed reasons
+/// - 19: the outcomes of revisions, the revisions of a deploy, who began a rollback, typed reasons, user namespaces,
+///   the default limit on processes, and quotas
 pub const ENTRY_VERSION: u32 = 19;
 
 /// The format assumed for members that report none, as those of version 2 did.

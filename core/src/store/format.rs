@@ -4,6 +4,7 @@
 //! whose spec needs a newer format is therefore rejected ([`required`]), and a field that the system maintains is left
 //! out ([`reduce`]). Every transaction and every plan passes these checks.
 
+pub mod older_clients;
 mod specs;
 mod statuses;
 
@@ -72,3 +73,5 @@ pub(crate) const STOPPED_SERVICES: u32 = 19;
 pub(crate) const PAYLOAD_VARIABLES: u32 = 19;
 /// Maintenance, error pages, alerts for Discord and Teams, kills for memory, and the service that fills a disk.
 pub(crate) const ON_CALL: u32 = 19;
+/// User namespaces, the default limit on processes, and quotas.
+pub(crate) const ISOLATION: u32 = 19;

@@ -134,6 +134,11 @@ impl StoreView {
         self.cluster.as_ref()
     }
 
+    /// Returns the limit on the processes of a task whose spec has none.
+    pub fn default_pids_limit(&self) -> Option<u64> {
+        self.cluster()?.spec.default_pids_limit
+    }
+
     /// Returns whether the cluster was restored from a backup and has not been resumed yet.
     pub fn is_on_hold(&self) -> bool {
         self.cluster()

@@ -63,6 +63,7 @@ kinds! {
         ChangeContainer: Request::ChangeContainer { .. },
         AsNode: Request::AsNode { .. },
         ChangeUser: Request::ChangeUser(_),
+        ChangeQuota: Request::ChangeQuota { .. },
         AsUser: Request::AsUser { .. },
         Announce: Request::Announce { .. },
         Retire: Request::Retire { .. },

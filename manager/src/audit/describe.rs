@@ -12,7 +12,7 @@ use shoal_api::{
     v1::{self, AuditRecord, StackAction, exec_request},
 };
 use shoal_core::{
-    model::{NodeId, ServiceSpec, Slot, UserRights, is_project_image},
+    model::{NodeId, Slot, UserRights, is_project_image},
     report::differences,
     store::{StoreView, resolve},
 };
@@ -85,7 +85,7 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
                 .container?
                 .image
         )),
-        "Control/UpdateService" => service_changes(view, decode(message)?),
+        "Control/UpdateService" => service_changes(view, &decode(message)?),
         "Control/ChangeServices" => {
             Some(format!("{:?}", decode::<v1::ChangeServicesRequest>(message)?.action()).to_lowercase())
         }
@@ -98,8 +98,9 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
         "Automation/ChangeJob" => {
             Some(format!("{:?}", decode::<v1::ChangeJobRequest>(message)?.action()).to_lowercase())
         }
+        "Control/SetQuota" => settings::of_quota(&decode(message)?),
         "Control/UpdateNode" => settings::of_node(view, decode(message)?),
-        "Control/UpdateCluster" => settings::of_cluster(view, decode(message)?),
+        "Control/UpdateCluster" => settings::of_cluster(view, &decode(message)?),
         "Volumes/SetVolumeSettings" => settings::of_volume(view, decode(message)?),
         "Volumes/MoveVolumes" => Some(format!("to {}", decode::<v1::MoveVolumesRequest>(message)?.to?)),
         "Users/SetUser" => Some(
@@ -260,9 +261,9 @@ fn revoked(view: &StoreView, prefix: &str) -> Option<String> {
     })
 }
 
-fn service_changes(view: &StoreView, request: v1::UpdateServiceRequest) -> Option<String> {
+fn service_changes(view: &StoreView, request: &v1::UpdateServiceRequest) -> Option<String> {
     let old = &resolve::service(view, &request.reference).ok()?.spec;
-    let mut new = ServiceSpec::try_from(request.spec?).ok()?;
+    let mut new = request.completed_spec(old).ok()?;
     // The leader has not resolved the image yet.
     new.task
         .container

@@ -112,6 +112,9 @@ pub struct DriverHandle {
     pub(crate) proxy_reports: ProxyReports,
     /// The conditions that nodes last reported to this manager. A leader with a broken disk cannot store them.
     pub(crate) conditions: watch::Sender<shoal_core::report::problems::ReportedConditions>,
+    /// The services whose autoscaling a quota stops, while this manager leads.
+    pub(crate) held_by_quotas:
+        watch::Sender<std::collections::BTreeMap<shoal_core::model::ServiceId, String>>,
     metrics: ManagerMetrics,
 }
 
@@ -142,6 +145,7 @@ impl DriverHandle {
             sessions: Arc::new(AtomicU64::new(0)),
             proxy_reports: ProxyReports::default(),
             conditions: watch::Sender::default(),
+            held_by_quotas: watch::Sender::default(),
             metrics,
         }
     }

@@ -42,6 +42,9 @@ impl LeaderTask for AutoscaleRunner {
                 samples.into_iter().flatten().collect(),
                 self.handle.now(),
             );
+            self.handle
+                .held_by_quotas
+                .send_replace(self.lock().held_by_quotas());
             let mut has_succeeded = true;
             for change in changes {
                 if let Err(error) = self
@@ -59,6 +62,7 @@ impl LeaderTask for AutoscaleRunner {
 
     fn reset(&self) {
         *self.lock() = Autoscaler::default();
+        self.handle.held_by_quotas.send_replace([].into());
     }
 }
 

@@ -6,15 +6,20 @@ use crate::{
     leader::acme::route_certificates,
 };
 use shoal_api::v1::{self, problems_server::Problems};
-use shoal_core::report::{
-    problems::{self, Observations, Problem},
-    verdict,
+use shoal_core::{
+    report::{
+        problems::{self, Observations, Problem},
+        verdict,
+    },
+    store::StoreView,
 };
 use std::collections::BTreeMap;
 use tonic::{Request, Response, Status};
 
 /// Maximum number of problems in a response. It keeps the response below the limit for messages.
 const MAX_LISTED: usize = 1000;
+/// Maximum number of tasks in a list of verdicts, for the same reason.
+const MAX_TASK_VERDICTS: usize = 100_000;
 
 /// Returns the cluster's problems. Only the leader's list is complete.
 pub async fn list(handle: &DriverHandle) -> Vec<Problem> {
@@ -31,6 +36,7 @@ pub async fn list(handle: &DriverHandle) -> Vec<Problem> {
         } else {
             [].into()
         },
+        held_by_quotas: handle.held_by_quotas.borrow().clone(),
         silent_managers: members
             .iter()
             .filter(|it| !it.is_responsive)
@@ -91,17 +97,32 @@ impl Problems for ProblemsService {
                 .nodes()
                 .map(|node| (node.id.to_string(), verdict::of_node(node))),
         );
-        let verdicts = verdicts.into_iter().map(|(id, found)| {
-            let verdict = v1::Verdict {
-                tone: found.tone.name().to_owned(),
-                label: found.label.to_owned(),
-                running: found.running,
-                desired: found.desired,
-            };
-            (id, verdict)
-        });
         Ok(Response::new(v1::ListVerdictsResponse {
-            verdicts: verdicts.collect(),
+            verdicts: verdicts
+                .into_iter()
+                .map(|(id, found)| (id, found.into()))
+                .collect(),
+            tasks: task_verdicts(&visible),
         }))
     }
+}
+
+fn task_verdicts(view: &StoreView) -> Vec<v1::TaskVerdict> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for task in view.tasks() {
+        groups
+            .entry(verdict::of_task(task))
+            .or_default()
+            .push(task.id.to_string());
+    }
+    let mut room = MAX_TASK_VERDICTS;
+    let groups = groups.into_iter().map(|(verdict, mut tasks)| {
+        tasks.truncate(room);
+        room -= tasks.len();
+        v1::TaskVerdict {
+            verdict: Some(verdict.into()),
+            tasks,
+        }
+    });
+    groups.collect()
 }

@@ -7,6 +7,7 @@ mod history;
 mod images;
 mod network;
 mod node;
+mod quotas;
 pub(super) mod read;
 mod survey;
 mod unlock_key;
@@ -278,6 +279,24 @@ impl Control for ControlService {
             .map(move |stack| stack_summary(&snapshot, &stack));
         let to_response = |stacks, position| v1::ListStacksResponse { stacks, position };
         Ok(Response::new(Box::pin(stream_list(&view, items, to_response))))
+    }
+
+    async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> RpcResult<v1::SetQuotaResponse> {
+        self.store_quota(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn remove_quota(
+        &self,
+        request: Request<v1::RemoveQuotaRequest>,
+    ) -> RpcResult<v1::RemoveQuotaResponse> {
+        self.delete_quota(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_quotas(
+        &self,
+        request: Request<v1::ListQuotasRequest>,
+    ) -> RpcResult<v1::ListQuotasResponse> {
+        Ok(Response::new(self.quotas(&CallScope::of(&request))))
     }
 
     async fn remove_stack(

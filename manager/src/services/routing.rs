@@ -20,7 +20,7 @@ use shoal_api::{
 use shoal_core::{
     model::{NodeId, Timestamp, UpdateState},
     plan::{autoscaler, canary},
-    report::{explain, problems},
+    report::{explain, problems, verdict},
     request::{Request as Write, RoutingChange},
     routing::routes,
     store::{StoreView, format},
@@ -48,6 +48,9 @@ impl Routing for RoutingService {
         let view = self.handle.view();
         let certificates = &route_certificates(&view);
         let scope = CallScope::of(&request);
+        let judge = |host: &str| {
+            verdict::of_certificate(certificates.get(host)?, crate::driver::wall_now()).map(Into::into)
+        };
         let visible = scope.view(view.clone());
         let routes = visible.routed_services().flat_map(|service| {
             let (running, desired) = explain::counts(&view, service);
@@ -61,6 +64,7 @@ impl Routing for RoutingService {
                     running_tasks: running,
                     desired_tasks: desired,
                     in_maintenance,
+                    certificate_verdict: judge(&route.host),
                     certificate: certificates.get(route.host.as_str()).cloned().map(Into::into),
                 })
         });
@@ -68,6 +72,7 @@ impl Routing for RoutingService {
             routes: routes.collect(),
             dashboard: routes::dashboard_host(&view).map(|host| v1::RouteSummary {
                 route: Some(routes::dashboard_route(host).into()),
+                certificate_verdict: judge(host),
                 certificate: certificates.get(host).cloned().map(Into::into),
                 ..v1::RouteSummary::default()
             }),

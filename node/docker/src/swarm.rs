@@ -283,6 +283,7 @@ async fn update_spec(
             spec: Some(spec),
             request_id: request_id(),
             remove_backup: false,
+            known_format: shoal_core::store::ENTRY_VERSION,
         };
         app.shoald.control().update_cluster(rpc).await?;
     }

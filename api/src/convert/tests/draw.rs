@@ -20,12 +20,12 @@ use shoal_core::{
         LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse, Node, NodeCondition,
         NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeProblemKind, NodeSpec, NodeState,
         NodeStatus, Outcome, PathFault, Placement, Platform, PortMode, Preference, PreviousSpec, Propagation,
-        Protocol, PublishedPort, Removal, RequestId, Resources, RestartCondition, RestartHistory,
+        Protocol, PublishedPort, Quota, Removal, RequestId, Resources, RestartCondition, RestartHistory,
         RestartPolicy, Revision, RevisionKey, Role, RollbackOrigin, Sandbox, Service, ServiceEndpoint,
         ServiceId, ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec, StandaloneSpec,
         StartCondition, StopOptions, Task, TaskId, TaskReason, TaskSpec, TaskState, TaskStatus, Timestamp,
-        Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, UsedData, Version, VolumeDriver,
-        VolumeNode, Wait, WaitCause, WaitCode, WallTime,
+        Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, UsedData, UserNamespace,
+        UserNamespaceSupport, Version, VolumeDriver, VolumeNode, Wait, WaitCause, WaitCode, WallTime,
     },
     plan::dispatcher::{TaskAssignment, TaskReport},
     store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
@@ -164,6 +164,8 @@ impl ValueGen {
                 }),
                 routing: self.routing_settings(),
                 dashboard_host: self.text(),
+                default_pids_limit: self.maybe(Self::number),
+                operator_userns: self.flag(),
             },
             status: ClusterStatus {
                 root_certificate: self.text(),
@@ -189,6 +191,11 @@ impl ValueGen {
                     .into_iter()
                     .collect(),
                 trust: self.trust(),
+                quotas: self.map(|d| Quota {
+                    memory: d.maybe(|d| Bytes(d.number())),
+                    cpu: d.maybe(|d| CpuNanos(d.number())),
+                    replicas: d.maybe(Self::number_u32),
+                }),
             },
         }
     }
@@ -270,6 +277,9 @@ impl ValueGen {
                     .into_iter()
                     .collect(),
                 filling_service: d.maybe(Self::service_id),
+                user_namespaces: d.maybe(|d| UserNamespaceSupport {
+                    obstacle: d.maybe(Self::text),
+                }),
             }),
             status: NodeStatus {
                 state: self.pick(&[NodeState::Unknown, NodeState::Ready, NodeState::Down]),
@@ -434,6 +444,7 @@ impl ValueGen {
             mac_address: self.maybe(Self::mac_address),
             cgroup: self.cgroup(),
             sandbox: self.sandbox(),
+            user_namespace: self.maybe(|d| d.pick(&[UserNamespace::Host, UserNamespace::Private])),
             unset_env: self.list(Self::text),
             console_size: self.maybe(Self::console_size),
             literal: self.flag(),

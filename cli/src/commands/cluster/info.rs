@@ -102,6 +102,8 @@ fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
             "AutoLockManagers": settings.autolock,
             "LegacyAdmins": settings.legacy_admins,
             "DashboardHost": settings.dashboard_host,
+            "DefaultPidsLimit": settings.default_pids_limit.unwrap_or(0),
+            "OperatorUserns": settings.operator_userns,
             "ExternalCAs": cas,
             "Routing": routing::json(&settings.routing),
         },
@@ -200,6 +202,17 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
         ("Autolock", autolock.to_owned()),
         ("Legacy admins", legacy.to_owned()),
         ("Privileged", privileged.to_owned()),
+        (
+            "Pids limit",
+            settings
+                .default_pids_limit
+                .map(|limit| format!("{limit} for each task, by default"))
+                .unwrap_or_default(),
+        ),
+        (
+            "Operator userns",
+            if settings.operator_userns { "private" } else { "" }.to_owned(),
+        ),
         ("Dashboard", settings.dashboard_host.clone()),
     ];
     rows.extend(response.upgrade.iter().flat_map(finalize::rows));

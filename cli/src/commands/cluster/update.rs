@@ -33,6 +33,13 @@ pub(crate) struct UpdateArgs {
     /// Serve the dashboard over HTTPS at this DNS name, which must point at managers, or `none`
     #[arg(long, value_name = "NAME", group = "change")]
     pub(super) dashboard_host: Option<String>,
+    /// Limit on the processes of each task that has none of its own, or 0 for no limit (8192 in a new cluster). It also
+    /// applies to running tasks
+    #[arg(long, value_name = "NUMBER", group = "change")]
+    default_pids_limit: Option<u64>,
+    /// Give the services of operators' stacks private user namespaces, from their next deploy or update on
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
+    operator_userns: Option<bool>,
     /// Name of the cluster in alerts
     #[arg(long, group = "change")]
     pub(super) name: Option<String>,
@@ -42,6 +49,24 @@ pub(crate) struct UpdateArgs {
     pub(super) backup: BackupPolicyArgs,
     #[command(flatten)]
     pub(super) routing: RoutingArgs,
+}
+
+impl UpdateArgs {
+    fn apply_isolation(&self, spec: &mut v1::ClusterSpec) {
+        spec.default_pids_limit = self
+            .default_pids_limit
+            .or(spec.default_pids_limit)
+            .filter(|limit| *limit > 0);
+        spec.operator_userns = self.operator_userns.unwrap_or(spec.operator_userns);
+    }
+
+    fn ignored_isolation_flag(&self, stored: &v1::ClusterSpec) -> Option<&'static str> {
+        let mut expected = stored.clone();
+        self.apply_isolation(&mut expected);
+        let limit =
+            (expected.default_pids_limit != stored.default_pids_limit).then_some("--default-pids-limit");
+        limit.or((expected.operator_userns != stored.operator_userns).then_some("--operator-userns"))
+    }
 }
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
@@ -73,6 +98,7 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         spec.legacy_admins = args.legacy_admins.or(spec.legacy_admins);
         spec.dashboard_host = dashboard_host.map(str::to_owned);
         args.settings.apply(&mut spec);
+        args.apply_isolation(&mut spec);
         spec.backup = args.backup.apply(spec.backup)?;
         let routing = args.routing.apply(
             spec.routing
@@ -91,6 +117,7 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
             spec: Some(spec),
             request_id: request_id(),
             remove_backup: args.backup.no_backup,
+            known_format: shoal_core::store::ENTRY_VERSION,
         };
         Ok(connection.control().update_cluster(request).await)
     })
@@ -110,6 +137,7 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
             .filter(|host| *host != stored.dashboard_host())
             .map(|_| "--dashboard-host"))
         .or(legacy.map(|_| "--legacy-admins"))
+        .or(args.ignored_isolation_flag(&stored))
         .or(args
             .backup
             .is_ignored(stored.backup.as_ref())

@@ -182,9 +182,8 @@ async fn update(connection: &Connection, name: &str, service: Service, wait: Wai
     let request = v1::UpdateServiceRequest {
         reference: service.id.to_string(),
         version: service.meta.version.0,
-        spec: Some(service.spec.into()),
         request_id: request_id(),
-        ..v1::UpdateServiceRequest::default()
+        ..v1::UpdateServiceRequest::replacing(service.spec)
     };
     let response = connection.control().update_service(request).await;
     print_warnings(&response.map_err(rpc_error)?.into_inner().warnings);

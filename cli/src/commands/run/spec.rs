@@ -101,7 +101,7 @@ pub(crate) struct CreateArgs {
     /// Number of CPUs
     #[arg(long, value_parser = parse_cpus)]
     cpus: Option<CpuNanos>,
-    /// Limit the number of processes (0 or -1 = unlimited)
+    /// Limit the number of processes (0 = the cluster's default, -1 = unlimited)
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = clap::value_parser!(i64).range(-1..))]
     pids_limit: Option<i64>,
     /// OOM-killer priority (-1000 to 1000)
@@ -181,8 +181,9 @@ pub(super) fn build_spec(args: CreateArgs, env: BTreeMap<String, String>) -> Res
     container.stdin_open = args.interactive;
     container.limits.memory = args.memory;
     container.limits.cpu = args.cpus;
-    let pids = args.pids_limit.filter(|limit| *limit > 0);
-    container.limits.pids = pids.map(i64::unsigned_abs);
+    container.limits.pids = args
+        .pids_limit
+        .and_then(shoal_core::model::Limits::pids_from_number);
     container.oom_score_adj = args.oom_score_adj;
     args.isolation.apply(container);
     args.log.apply(container);
@@ -304,7 +305,7 @@ mod tests {
         );
         assert_eq!(task.networks[0].aliases, ["db"]);
         let plain = spec_of("--pids-limit -1 img").unwrap().task.container;
-        assert_eq!((plain.limits.pids, plain.health), (None, None));
+        assert_eq!((plain.limits.pids, plain.health), (Some(0), None));
     }
 
     #[test]

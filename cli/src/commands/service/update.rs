@@ -88,20 +88,13 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         if args.with_registry_auth {
             registry_login::send_to_cluster(&connection, [(spec.name.clone(), &spec)]).await?;
         }
-        let mut routing = v1::RoutingSpec::from(spec.routing.clone());
-        routing.publish_from.get_or_insert_default();
         let request = v1::UpdateServiceRequest {
             reference: id.clone(),
             version: current.meta.version.0,
-            // The manager keeps the stored values unless these fields are present.
-            spec: Some(v1::ServiceSpec {
-                routing: Some(routing),
-                automation: Some(spec.automation.clone().into()),
-                ..spec.into()
-            }),
             force: args.force,
             request_id: request_id(),
             no_resolve_image: args.no_resolve_image,
+            ..v1::UpdateServiceRequest::replacing(spec)
         };
         Ok(connection.control().update_service(request).await)
     }))

@@ -275,6 +275,7 @@ fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeploySta
         .filter(|_| args.plan && !args.host_paths);
     v1::DeployStackRequest {
         default_backups: args.default_backups,
+        known_format: shoal_core::store::ENTRY_VERSION,
         spec: Some(spec.into()),
         mirrors: loaded.mirrors.clone(),
         plan: true,

@@ -157,6 +157,7 @@ impl<'a> Import<'a> {
         self.warn_of_neighbours().await?;
         let request = v1::DeployStackRequest {
             spec: Some(self.spec.clone().into()),
+            known_format: shoal_core::store::ENTRY_VERSION,
             plan: true,
             no_resolve_image: true,
             ..Default::default()

@@ -11,7 +11,7 @@ use crate::{
     tree::Value,
 };
 use shoal_core::model::{
-    ContainerSpec, Device, IpcMode,
+    ContainerSpec, Device, IpcMode, UserNamespace,
     seccomp::Seccomp,
     syntax::{CommentStyle, DeviceRef, SecurityOpt, parse_device, parse_security_opt},
 };
@@ -51,11 +51,7 @@ pub(super) fn read_key(
                 container.ipc = IpcMode::Host;
             }
         }
-        "userns_mode" => {
-            // Only validate the value. Shoal does not use user namespaces, so every container is in the
-            // host's.
-            uses_host_namespace(reader, field, "users", &["private"]);
-        }
+        "userns_mode" => container.user_namespace = user_namespace(reader, field),
         "uts" => {
             if uses_host_namespace(reader, field, "host name", &["private"]) && container.hostname.is_none() {
                 container.hostname = Some("{{.Node.Hostname}}".to_owned());
@@ -74,6 +70,20 @@ pub(super) fn read_key(
         _ => return false,
     }
     true
+}
+
+fn user_namespace(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<UserNamespace> {
+    let text = reader.text(field).filter(|text| !text.is_empty())?;
+    let mode = UserNamespace::from_name(&text);
+    if refers_to_container(field) {
+        reader.error(
+            field,
+            "not supported: another container's users cannot be shared, only the host's",
+        );
+    } else if mode.is_none() {
+        reader.error(field, format!("expected host, private or auto, found {text:?}"));
+    }
+    mode
 }
 
 /// Returns whether the value is `service:NAME` or `container:NAME`.

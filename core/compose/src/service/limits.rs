@@ -18,7 +18,7 @@ type Located<'a, T> = Option<(T, Field<'a>)>;
 pub(super) struct ResourceSettings<'a> {
     cpu_limit: Located<'a, CpuNanos>,
     memory_limit: Located<'a, Bytes>,
-    /// Zero or a negative number means unlimited.
+    /// Zero means the cluster's default, and a negative number means unlimited.
     pids_limit: Located<'a, i64>,
     cpu_reserved: Located<'a, CpuNanos>,
     memory_reserved: Located<'a, Bytes>,
@@ -126,9 +126,7 @@ pub(super) fn resolve(
     let limits = Limits {
         cpu: cpu.filter(|cpu| cpu.0 > 0),
         memory: memory.filter(|memory| memory.0 > 0),
-        pids: pids
-            .and_then(|pids| u64::try_from(pids).ok())
-            .filter(|pids| *pids > 0),
+        pids: pids.and_then(Limits::pids_from_number),
     };
     let reservations = Resources {
         cpu: cpu_reserved.unwrap_or_default(),

@@ -81,7 +81,7 @@ fn write_limits(limits: &Limits) -> Value {
     json!({
         "NanoCPUs": limits.cpu.map(|cpu| cpu.0),
         "MemoryBytes": limits.memory.map(|memory| memory.0),
-        "Pids": limits.pids,
+        "Pids": limits.pids.map(|pids| if pids == 0 { json!(-1) } else { json!(pids) }),
     })
 }
 
@@ -89,7 +89,7 @@ fn read_limits(mut fields: Fields) -> Result<Limits, ReadError> {
     let limits = Limits {
         cpu: fields.take_non_zero("NanoCPUs")?.map(CpuNanos),
         memory: fields.take_non_zero("MemoryBytes")?.map(Bytes),
-        pids: fields.take_non_zero("Pids")?,
+        pids: Limits::pids_from_number(fields.take("Pids")?),
     };
     fields.finish()?;
     Ok(limits)

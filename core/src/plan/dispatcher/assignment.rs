@@ -115,6 +115,7 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
     if let Some(service) = service.filter(|_| standalone.is_some()) {
         LiveLimits::of(&service.spec.task.container).apply_to(container);
     }
+    container.limits.pids = container.limits.pids.or(view.default_pids_limit());
     let update = service.and_then(|service| service.update.as_ref());
     let update = update.filter(|update| update.revision == task.revision);
     date_seeds(

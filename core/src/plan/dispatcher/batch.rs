@@ -19,6 +19,8 @@ pub(super) struct Batch {
     /// manager with open sessions applies the entry that created the cluster, or on upgrade from a version
     /// without pools.
     pub(super) pools_changed: bool,
+    /// Whether the cluster's default limit on processes changed, which concerns every task.
+    pub(super) pids_limit_changed: bool,
 }
 
 impl Batch {
@@ -54,6 +56,7 @@ impl Batch {
                 }
                 Object::Cluster(cluster) => {
                     batch.pools_changed |= !matches!(before, Some(Object::Cluster(before)) if before.spec.pools == cluster.spec.pools);
+                    batch.pids_limit_changed |= matches!(before, Some(Object::Cluster(before)) if before.spec.default_pids_limit != cluster.spec.default_pids_limit);
                 }
                 Object::Node(node) => {
                     let before = before.and_then(|object| match object {

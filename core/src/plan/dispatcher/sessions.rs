@@ -59,6 +59,7 @@ struct SentTask {
     /// The service's `container_name`, which can also change without a new task.
     container_name: Option<String>,
     writer_limits: WriterLimits,
+    default_pids_limit: Option<u64>,
 }
 
 impl SentTask {
@@ -72,6 +73,7 @@ impl SentTask {
         Self {
             container_name: spec.and_then(container_name).cloned(),
             writer_limits: WriterLimits::of(view, service, task),
+            default_pids_limit: view.default_pids_limit(),
             desired: task.desired,
             is_disconnected: task.is_disconnected(),
             not_before: task.not_before,
@@ -188,9 +190,11 @@ impl Sessions {
         self.mark_writers(view, batch, &mut touched);
         self.mark_networks(view, batch, &mut touched);
         self.mark_nodes(view, batch, &mut touched);
-        if batch.pools_changed {
+        if batch.pools_changed || batch.pids_limit_changed {
             for node in self.nodes.keys() {
-                touched.entry(node.clone()).or_default();
+                let tasks = view.tasks_on_node(node).take_while(|_| batch.pids_limit_changed);
+                let touched = touched.entry(node.clone()).or_default();
+                touched.tasks.extend(tasks.map(|task| task.id.clone()));
             }
         }
         let mut sent = Vec::new();

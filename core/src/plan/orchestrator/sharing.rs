@@ -26,6 +26,11 @@ fn target_service<'a>(view: &'a StoreView, task: &Task) -> Option<&'a str> {
     revision.task.container.shares_with()
 }
 
+fn has_private_users(view: &StoreView, task: &Task) -> bool {
+    view.revision(&task.revision_key())
+        .is_some_and(|revision| revision.task.container.has_private_users())
+}
+
 /// Resolves the name in a sharer's spec to a service, and to one of its tasks if the name is a task's
 /// container id. For a standalone sharer, the containers of its node take precedence over services.
 pub(crate) fn target<'a>(
@@ -118,12 +123,15 @@ fn candidates<'a>(
     let found =
         target(view, standalone, service).filter(|(other, _)| !is_in_stack || other.stack.as_ref() == stack);
     let (service, only) = found.unzip();
+    let is_private = has_private_users(view, sharer);
     let only = only.flatten();
     let is_standalone = service.is_some_and(|service| service.spec.own.is_some());
     let tasks = service
         .into_iter()
         .flat_map(|service| view.tasks_of_service(&service.id))
-        .filter(move |task| only.as_ref().is_none_or(|id| *id == task.id));
+        .filter(move |task| only.as_ref().is_none_or(|id| *id == task.id))
+        // The specs agree, but one service may be further in its update than the other.
+        .filter(move |task| has_private_users(view, task) == is_private);
     tasks.filter_map(move |task| {
         let stays = match task_node(view, task) {
             TaskNode::Up(node) => is_standalone || node.spec.availability != Availability::Drain,

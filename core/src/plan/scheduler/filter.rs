@@ -7,11 +7,15 @@ use super::{Requirements, generic, table::NodeInfo};
 use crate::{
     data::host_paths,
     model::{
-        CpuNanos, HostPath, NodeId, NodeState, Platform, Resources, WaitCode, constraint::normalize_arch,
+        CpuNanos, HostPath, Node, NodeId, NodeState, Platform, Resources, WaitCode,
+        constraint::normalize_arch,
     },
     plan::devices,
 };
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of nodes whose own reasons a wait quotes.
+const MAX_OBSTACLES: usize = 3;
 
 /// The filters, in the order in which they are applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -22,6 +26,7 @@ pub(crate) enum Filter {
     Device,
     VolumeDriver,
     Encryption,
+    UserNamespace,
     Version,
     /// The required affinity rule with this index.
     Affinity(usize),
@@ -75,6 +80,9 @@ pub(crate) fn check(entry: &NodeInfo, requirements: &Requirements) -> Result<(),
     if !requirements.encrypted.is_empty() && !has_key {
         return Err(Filter::Encryption);
     }
+    if requirements.has_private_users && node.user_namespace_obstacle().is_some() {
+        return Err(Filter::UserNamespace);
+    }
     if described.map_or(0, |described| described.model_version) < requirements.model_version {
         return Err(Filter::Version);
     }
@@ -118,16 +126,24 @@ fn supports_platform(node: Option<&Platform>, image: &Platform) -> bool {
 pub(crate) struct Rejections {
     nodes: BTreeMap<Filter, usize>,
     nearest: BTreeSet<NodeId>,
+    /// The reasons of the first nodes that cannot create user namespaces, by their names.
+    obstacles: BTreeMap<String, String>,
 }
 
 impl Rejections {
-    pub(crate) fn add(&mut self, filter: Filter, node: &NodeId) {
+    pub(crate) fn add(&mut self, filter: Filter, node: &Node) {
+        if let Some(obstacle) = own_reason(filter, node) {
+            self.obstacles.insert(node.name().to_owned(), obstacle.to_owned());
+            if self.obstacles.len() > MAX_OBSTACLES {
+                self.obstacles.pop_last();
+            }
+        }
         let furthest = self.furthest();
         if furthest < Some(filter) {
             self.nearest.clear();
         }
         if furthest <= Some(filter) {
-            self.nearest.insert(node.clone());
+            self.nearest.insert(node.id.clone());
         }
         *self.nodes.entry(filter).or_default() += 1;
     }
@@ -167,6 +183,7 @@ impl Rejections {
                 | Filter::Device
                 | Filter::VolumeDriver
                 | Filter::Encryption
+                | Filter::UserNamespace
                 | Filter::Version
                 | Filter::Affinity(_)
                 | Filter::HostPath,
@@ -190,14 +207,36 @@ impl Rejections {
             .rev()
             .map(|(filter, count)| {
                 let nodes = if *count == 1 { "node" } else { "nodes" };
-                format!("{} on {count} {nodes}", describe_filter(*filter, requirements))
+                let text = format!("{} on {count} {nodes}", describe_filter(*filter, requirements));
+                if *filter != Filter::UserNamespace {
+                    return text;
+                }
+                let reasons = self
+                    .obstacles
+                    .iter()
+                    .map(|(node, reason)| format!("{node}: {reason}"));
+                format!("{text} ({})", join(reasons))
             })
             .collect();
         parts.join("; ")
     }
 }
 
-pub(super) fn describe_filter(filter: Filter, requirements: &Requirements) -> String {
+/// Describes why a filter has rejected this node.
+pub(super) fn describe_rejection(filter: Filter, requirements: &Requirements, node: &Node) -> String {
+    let text = describe_filter(filter, requirements);
+    match own_reason(filter, node) {
+        Some(reason) => format!("{text} ({reason})"),
+        None => text,
+    }
+}
+
+fn own_reason(filter: Filter, node: &Node) -> Option<&str> {
+    node.user_namespace_obstacle()
+        .filter(|_| filter == Filter::UserNamespace)
+}
+
+fn describe_filter(filter: Filter, requirements: &Requirements) -> String {
     match filter {
         Filter::Ready => "not ready and active".to_owned(),
         Filter::Platform => {
@@ -229,6 +268,7 @@ pub(super) fn describe_filter(filter: Filter, requirements: &Requirements) -> St
             "no key for encrypted networks ({}): the node's version of Shoal is too old for them",
             join(requirements.encrypted.iter().cloned())
         ),
+        Filter::UserNamespace => "no private user namespaces".to_owned(),
         Filter::Version => {
             "Shoal must be upgraded for a seccomp profile, bind-recursive or project data".to_owned()
         }

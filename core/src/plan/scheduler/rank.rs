@@ -111,7 +111,7 @@ impl NodeSelector {
             Ok(()) => true,
             Err(filter) => {
                 // Free resources only shrink while a group is scheduled, so a rejected node stays rejected.
-                self.rejections.add(filter, id);
+                self.rejections.add(filter, &entry.node);
                 false
             }
         }

@@ -37,6 +37,7 @@ pub(crate) struct Requirements {
     pub(crate) host_paths: Vec<String>,
     /// Names of the encrypted networks that the tasks attach to.
     pub(crate) encrypted: Vec<String>,
+    pub(crate) has_private_users: bool,
     /// The minimum `NodeDescription::model_version` that supports the whole spec.
     pub(crate) model_version: u32,
 }
@@ -48,6 +49,7 @@ impl Requirements {
             && self.resources.memory <= other.resources.memory
             && self.generic == other.generic
             && self.devices == other.devices
+            && (!self.has_private_users || other.has_private_users)
             && self.volume_drivers.is_subset(&other.volume_drivers)
             && self.constraints == other.constraints
             && (self.platforms.is_empty() || other.platforms.iter().all(|it| self.platforms.contains(it)))
@@ -101,6 +103,7 @@ impl Requirements {
             has_data,
             host_paths,
             encrypted: encrypted.map(|network| network.spec.name.clone()).collect(),
+            has_private_users: container.has_private_users(),
             model_version: model_version(container),
         }
     }

@@ -99,7 +99,7 @@ impl<'a> Followers<'a> {
                 Err(Filter::Ready) => return Some("it is not active".to_owned()),
                 Err(Filter::HostPath) | Ok(()) => {}
                 Err(filter) => {
-                    let reason = filter::describe_filter(filter, &requirements);
+                    let reason = filter::describe_rejection(filter, &requirements, node);
                     return Some(format!("service {name} cannot run: {reason}"));
                 }
             }

@@ -276,7 +276,7 @@ fn describe_wait(
         (Filter::Ready, NodeState::Ready, _) => "which is paused".to_owned(),
         (other, _, _) => format!(
             "which is not eligible: {}",
-            filter::describe_filter(other, requirements)
+            filter::describe_rejection(other, requirements, node)
         ),
     };
     let first = match filter {

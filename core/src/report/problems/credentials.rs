@@ -111,7 +111,7 @@ fn of_user(user: &User, now: WallTime) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn is_expiring(start: WallTime, end: WallTime, now: WallTime) -> bool {
+pub(in crate::report) fn is_expiring(start: WallTime, end: WallTime, now: WallTime) -> bool {
     end.since(now) <= NOTICE.min(end.since(start) / NOTICE_FRACTION)
 }
 

@@ -75,31 +75,47 @@ fn second_copies(view: &StoreView, node: &Node) -> Vec<Problem> {
     problems.collect()
 }
 
-fn backup_fault(status: &BackupStatus) -> Option<(&'static str, String)> {
-    let errors = [
-        ("the check of the backups", status.check_error.as_str()),
-        ("the backup", &status.error),
-        (
-            "the backup",
-            if status.stalled {
-                "the store does not respond"
-            } else {
-                ""
-            },
-        ),
-        ("the removal of expired backups", &status.retention_error),
-    ];
-    if let Some((step, error)) = errors.into_iter().find(|(_, error)| !error.is_empty()) {
-        return Some(("backup-failed", format!("{step} failed: {error}")));
+/// The most severe fault of the backups of a volume or of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::report) enum BackupFault {
+    Check,
+    Backup,
+    Stalled,
+    Retention,
+    Late,
+}
+
+impl BackupFault {
+    pub(in crate::report) fn of(status: &BackupStatus) -> Option<Self> {
+        let faults = [
+            (!status.check_error.is_empty(), Self::Check),
+            (!status.error.is_empty(), Self::Backup),
+            (status.stalled, Self::Stalled),
+            (!status.retention_error.is_empty(), Self::Retention),
+            (status.late, Self::Late),
+        ];
+        faults
+            .into_iter()
+            .find_map(|(is_present, fault)| is_present.then_some(fault))
     }
-    let last = status
-        .last
-        .as_ref()
-        .map(|it| format!("the last backup is from {}", format_utc(it.time)));
-    status.late.then(|| {
-        (
-            "backup-late",
-            last.unwrap_or_else(|| "there is no backup yet".to_owned()),
-        )
-    })
+}
+
+fn backup_fault(status: &BackupStatus) -> Option<(&'static str, String)> {
+    let (step, error) = match BackupFault::of(status)? {
+        BackupFault::Check => ("the check of the backups", status.check_error.as_str()),
+        BackupFault::Backup => ("the backup", status.error.as_str()),
+        BackupFault::Stalled => ("the backup", "the store does not respond"),
+        BackupFault::Retention => ("the removal of expired backups", status.retention_error.as_str()),
+        BackupFault::Late => {
+            let last = status
+                .last
+                .as_ref()
+                .map(|last| format!("the last backup is from {}", format_utc(last.time)));
+            return Some((
+                "backup-late",
+                last.unwrap_or_else(|| "there is no backup yet".to_owned()),
+            ));
+        }
+    };
+    Some(("backup-failed", format!("{step} failed: {error}")))
 }

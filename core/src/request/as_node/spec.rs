@@ -204,6 +204,7 @@ fn references(container: &ContainerSpec) -> ContainerReferences<'_> {
         console_size: _,
         literal: _,
         probe: _,
+        user_namespace: _,
         image,
         mounts,
         payloads,

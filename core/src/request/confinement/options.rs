@@ -65,6 +65,7 @@ pub(super) fn check_container(container: &ContainerSpec, stack: &str) -> Verdict
         pid_service: _,
         ipc_service: _,
         dns: _,
+        user_namespace: _,
         // The runtime accepts only namespaced ones.
         sysctls: _,
         // The rest affect only the container, or its share of the node.

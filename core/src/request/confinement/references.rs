@@ -13,6 +13,7 @@ use crate::{
         Service, ServiceId, ServiceSpec, SharedKind, StackId, TaskSpec, UserRights, project_digest,
         syntax::route::HttpUrl,
     },
+    request::user_namespaces,
     routing::routes,
     store::{
         StoreView,
@@ -83,6 +84,11 @@ impl Confinement<'_> {
             docker_spec: _,
         } = &service.spec;
         reject_any([(own.is_some(), "standalone containers")])?;
+        let opts_out = service.spec.task.container.user_namespace == Some(crate::model::UserNamespace::Host);
+        reject_any([(
+            opts_out && user_namespaces::is_required(view),
+            user_namespaces::HOST_USERS,
+        )])?;
         options::check_labels(labels, stack_name(view, service.stack.as_ref()))?;
         let revision = view
             .revision(&service.revision_key())

@@ -1,4 +1,4 @@
-//! Validates a container's cgroup settings, system paths and unset variables.
+//! Validates a container's cgroup settings, user namespace, system paths and unset variables.
 
 use super::{FieldErrors, names};
 use crate::{model::ContainerSpec, request::limits::MAX_ITEMS};
@@ -11,6 +11,12 @@ const CPU_PERIODS: RangeInclusive<u64> = 1000..=1_000_000;
 const MIN_CPU_QUOTA: i64 = 1000;
 
 pub(super) fn check(errors: &mut FieldErrors, spec: &ContainerSpec) {
+    if let Some(option) = spec.option_with_host_users().filter(|_| spec.has_private_users()) {
+        errors.invalid(
+            "task.container.user_namespace",
+            format!("`userns_mode: private` cannot be combined with `{option}`, which needs the host's users; remove one of them"),
+        );
+    }
     let cgroup = &spec.cgroup;
     if let Some(period) = cgroup.cpu_period.filter(|period| !CPU_PERIODS.contains(period)) {
         errors.expected("task.container.cgroup.cpu_period", "1000 to 1000000", period);

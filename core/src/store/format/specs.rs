@@ -41,7 +41,11 @@ pub fn required(object: &Object) -> u32 {
             let mut receivers = cluster.status.alerts.values();
             let is_new = receivers
                 .any(|receiver| matches!(receiver.spec.format, AlertFormat::Discord | AlertFormat::Teams));
-            cluster_format(&cluster.spec).max(since(super::ON_CALL, is_new))
+            newest([
+                cluster_format(&cluster.spec),
+                since(super::ON_CALL, is_new),
+                since(super::ISOLATION, !cluster.status.quotas.is_empty()),
+            ])
         }
         Object::Node(_) => OLDEST_VERSION,
         Object::Service(service) => newest([
@@ -68,8 +72,9 @@ pub fn required(object: &Object) -> u32 {
             ),
             since(16, service.automation != AutomationStatus::default()),
         ]),
-        Object::Revision(revision) if !revision.publish_from.is_empty() => SITES,
-        Object::Revision(revision) => task_format(&revision.task),
+        Object::Revision(revision) => {
+            task_format(&revision.task).max(since(SITES, !revision.publish_from.is_empty()))
+        }
         Object::Task(task) => since(8, task.stop != StopOptions::default()),
         Object::Stack(stack) => {
             newest(stack.history.iter().map(|it| stack_format(&it.spec))).max(stack_format(&stack.spec))
@@ -113,6 +118,8 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         backup,
         routing,
         dashboard_host,
+        default_pids_limit,
+        operator_userns,
     } = spec;
     let default = ClusterSpec::default();
     newest([
@@ -128,6 +135,7 @@ fn cluster_format(spec: &ClusterSpec) -> u32 {
         since(15, *routing != default.routing),
         since(SITES, routing.options != default.routing.options),
         since(17, !dashboard_host.is_empty()),
+        since(super::ISOLATION, default_pids_limit.is_some() || *operator_userns),
     ])
 }
 

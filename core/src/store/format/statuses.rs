@@ -76,6 +76,8 @@ impl Format {
             alerts,
             addresses,
             trust,
+            // Users set them, so `specs` checks them.
+            quotas: _,
         } = status;
         self.since(BACKUPS, backup);
         self.since(BACKUPS, backup_warnings);
@@ -133,7 +135,9 @@ impl Format {
             released_data,
             conditions,
             filling_service,
+            user_namespaces,
         } = description;
+        self.since(super::ISOLATION, user_namespaces);
         self.since(ON_CALL, filling_service);
         self.since(VOLUME_NODES, volumes);
         self.since(ENCRYPTED_NETWORKS, encryption);

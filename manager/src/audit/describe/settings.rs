@@ -6,7 +6,8 @@
 use serde_json::{Value, to_value};
 use shoal_api::v1;
 use shoal_core::{
-    model::{ClusterSpec, NodeSpec},
+    model::NodeSpec,
+    plan::quota::Resource,
     report::differences::between_policies,
     store::{StoreView, resolve},
 };
@@ -22,21 +23,25 @@ pub(super) fn of_node(view: &StoreView, request: v1::UpdateNodeRequest) -> Optio
     Some(changes.join(", "))
 }
 
-pub(super) fn of_cluster(view: &StoreView, request: v1::UpdateClusterRequest) -> Option<String> {
-    let (old, spec) = (&view.cluster()?.spec, request.spec?);
-    let has_routing = spec.routing.is_some();
-    let mut new = ClusterSpec::try_from(spec).ok()?;
-    // The leader keeps the settings that a request omits.
-    if !has_routing {
-        new.routing = old.routing.clone();
-    }
-    if new.backup.is_none() && !request.remove_backup {
-        new.backup.clone_from(&old.backup);
-    }
+pub(super) fn of_cluster(view: &StoreView, request: &v1::UpdateClusterRequest) -> Option<String> {
+    let old = &view.cluster()?.spec;
+    let mut new = request.completed_spec(old).ok()?;
     let policy = std::mem::replace(&mut new.backup, old.backup.clone());
     let mut changes = Vec::from_iter(between_policies(old.backup.as_ref(), policy.as_ref()));
     compare("", &to_value(old).ok()?, &to_value(new).ok()?, &mut changes);
     Some(changes.join(", "))
+}
+
+pub(super) fn of_quota(request: &v1::SetQuotaRequest) -> Option<String> {
+    let quota = request.quota?.into();
+    let bounds = Resource::ALL.into_iter().filter_map(|resource| {
+        Some(format!(
+            "{}: {}",
+            resource.name(),
+            resource.format(resource.allowed(&quota)?)
+        ))
+    });
+    Some(Vec::from_iter(bounds).join(", "))
 }
 
 pub(super) fn of_volume(view: &StoreView, request: v1::SetVolumeSettingsRequest) -> Option<String> {
@@ -79,6 +84,7 @@ fn compare(name: &str, old: &Value, new: &Value, changes: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use shoal_core::model::ClusterSpec;
 
     #[test]
     fn names_changed_settings_without_their_texts() {

@@ -69,6 +69,11 @@ impl ControlService {
     ) -> Result<v1::DeployStackResponse, Status> {
         let mut spec: StackSpec = parse_spec(message.spec.take())?;
         images::check_limits(request::limits::stack(&spec))?;
+        shoal_core::store::format::older_clients::complete_stack(
+            &mut spec,
+            &self.handle.view(),
+            message.known_format,
+        );
         let options = deploy_options(&message)?;
         // The images of the skipped services may not have been built.
         let skipped = spec

@@ -212,30 +212,11 @@ impl ControlService {
         message: v1::UpdateServiceRequest,
         attempt: Attempt,
     ) -> Result<v1::UpdateServiceResponse, Status> {
-        let has_automation = message
-            .spec
-            .as_ref()
-            .is_some_and(|spec| spec.automation.is_some());
-        let has_routing = message.spec.as_ref().is_some_and(|spec| spec.routing.is_some());
-        let routing = message.spec.as_ref().and_then(|spec| spec.routing.as_ref());
-        let has_sources = routing.is_some_and(|it| it.publish_from.is_some());
-        let mut spec: ServiceSpec = parse_spec(message.spec)?;
+        let mut spec = match resolve::service(&self.handle.view(), &message.reference) {
+            Ok(old) => message.completed_spec(&old.spec)?,
+            Err(_) => parse_spec(message.spec)?,
+        };
         scope.check_images(&self.handle.view(), spec.task.container.images())?;
-        // Keep the settings that an older client has dropped.
-        if !has_automation && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
-            spec.automation = old.spec.automation.clone();
-        }
-        if !has_routing && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
-            spec.routing = old.spec.routing.clone();
-            spec.task.container.probe = spec
-                .task
-                .container
-                .probe
-                .or(old.spec.task.container.probe.clone());
-        }
-        if !has_sources && let Ok(old) = resolve::service(&self.handle.view(), &message.reference) {
-            spec.routing.keep_newest_options(&old.spec.routing);
-        }
         let mut version = Version(message.version);
         if !message.no_resolve_image {
             let view = self.handle.view();
@@ -315,9 +296,15 @@ impl ControlService {
         };
         let references = message.references;
         let request = scope.write(Request::ChangeServices { references, change });
-        self.propose_if_changed(request, &message.request_id, attempt)
-            .await?;
+        let warnings = match self
+            .propose_if_changed(request, &message.request_id, attempt)
+            .await?
+        {
+            Response::Scaled { findings, .. } => Finding::messages(findings),
+            _ => Vec::new(),
+        };
         Ok(v1::ChangeServicesResponse {
+            warnings,
             position: self.position(),
         })
     }
@@ -338,8 +325,12 @@ impl ControlService {
         });
         let before = self.handle.view();
         let proposed = self.propose_if_changed(request, &message.request_id, attempt);
+        let mut warnings = Vec::new();
         let ids = match proposed.await? {
-            Response::Scaled { ids } => ids,
+            Response::Scaled { ids, findings } => {
+                warnings = Finding::messages(findings);
+                ids
+            }
             Response::Done => {
                 let view = self.handle.view();
                 let id = |reference: &str| scope.service(&view, reference).map(|found| found.id.clone());
@@ -350,8 +341,9 @@ impl ControlService {
             }
             other => return Err(unexpected_response(&other)),
         };
+        warnings.extend(self.review_services(&before, &ids).await);
         Ok(v1::ScaleServicesResponse {
-            warnings: self.review_services(&before, &ids).await,
+            warnings,
             position: self.position(),
             ids: ids.iter().map(ToString::to_string).collect(),
         })
@@ -409,27 +401,10 @@ impl ControlService {
         &self,
         message: v1::UpdateClusterRequest,
     ) -> Result<v1::UpdateClusterResponse, Status> {
-        let mut given = message.spec;
-        // Keep the current value of settings that an older client does not send.
-        if let (Some(given), Some(cluster)) = (&mut given, self.handle.view().cluster()) {
-            let current = v1::ClusterSpec::from(cluster.spec.clone());
-            given.pools = given.pools.take().or(current.pools);
-            given.allow_privileged = given.allow_privileged.or(current.allow_privileged);
-            given.data_path_port = given.data_path_port.or(current.data_path_port);
-            given.snapshot_interval = given.snapshot_interval.or(current.snapshot_interval);
-            given.max_snapshots = given.max_snapshots.or(current.max_snapshots);
-            given.autolock = given.autolock.or(current.autolock);
-            given.legacy_admins = given.legacy_admins.or(current.legacy_admins);
-            given.external_cas = given.external_cas.take().or(current.external_cas);
-            if let (Some(given), Some(current)) = (&mut given.routing, &current.routing) {
-                given.options = given.options.take().or(current.options.clone());
-            }
-            given.routing = given.routing.take().or(current.routing);
-            given.dashboard_host = given.dashboard_host.take().or(current.dashboard_host);
-            given.backup = given.backup.take().or(current.backup);
-            given.backup.take_if(|_| message.remove_backup);
-        }
-        let spec: ClusterSpec = parse_spec(given)?;
+        let spec: ClusterSpec = match self.handle.view().cluster() {
+            Some(cluster) => message.completed_spec(&cluster.spec)?,
+            None => parse_spec(message.spec)?,
+        };
         crate::leader::acme::check_keys(&self.handle.view(), &spec.routing.options)
             .map_err(|error| crate::services::invalid(error.to_string()))?;
         let warning = spec

@@ -185,8 +185,8 @@ async fn policy_survives_older_clients_and_a_failed_backup_is_recorded() {
                 backup: backup.map(Into::into),
                 ..cluster().spec.clone().into()
             }),
-            request_id: String::new(),
             remove_backup,
+            ..v1::UpdateClusterRequest::default()
         };
         control.update_cluster(request).await.unwrap();
     };

@@ -6,6 +6,7 @@ use shoal_api::v1::{self, VolumeState, data_job::Action};
 use shoal_core::{
     data::volumes::{backups, identity, usage},
     model::{NodeId, NodeState},
+    report::verdict,
     store::{StoreView, user_scope},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -61,6 +62,7 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
                 .entry((volume.name.clone(), replica.node.clone()))
                 .or_insert_with(removed);
             (row.replica, row.backup) = (*number, Some(replica.backup.clone().into()));
+            row.backup_verdict = Some(verdict::of_backup(&replica.backup).into());
             if let Some(data) = replica.data.as_ref().filter(|_| row.data.is_empty()) {
                 row.data = data.to_string();
             }
@@ -124,6 +126,7 @@ fn summary(name: &str, node: &NodeId, hostname: &str, state: VolumeState) -> v1:
         node: node.to_string(),
         hostname: hostname.to_owned(),
         state: state.into(),
+        backup_verdict: Some(verdict::of_backup(&Default::default()).into()),
         ..v1::VolumeSummary::default()
     }
 }

@@ -87,10 +87,9 @@ pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, A
     let rpc = |spec: &ServiceSpec, no_resolve_image| v1::UpdateServiceRequest {
         reference: service.id.to_string(),
         version,
-        spec: Some(spec.clone().into()),
-        force: false,
         request_id: request_id(),
         no_resolve_image,
+        ..v1::UpdateServiceRequest::replacing(spec.clone())
     };
     let first = match needs_resolution {
         Resolution::Requested => rpc(&for_resolution(&app, &spec).await, false),

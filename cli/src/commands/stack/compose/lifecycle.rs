@@ -380,12 +380,8 @@ async fn request(
         stop: Some(stop.into()),
         request_id: request_id(),
     };
-    destination
-        .connection
-        .control()
-        .change_services(request)
-        .await
-        .map_err(rpc_error)?;
+    let response = destination.connection.control().change_services(request).await;
+    service::print_warnings(&response.map_err(rpc_error)?.into_inner().warnings);
     services
         .iter()
         .for_each(|service| note_line(&format!("{verb} service {}", service.spec.name)));

@@ -243,8 +243,8 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         }
         "Events" => json!({"since": 0, "until": crate::driver::wall_now().0}),
         "ListServices" | "ListStacks" | "ListNetworks" | "ListTasks" | "ListNodes" | "ListRoutes"
-        | "AwaitOperation" | "ListProblems" | "ListVerdicts" | "ListVolumes" | "Version" | "WhoAmI"
-        | "CreateLoginCode" | "Logout" | "Tunnel" => {
+        | "AwaitOperation" | "ListQuotas" | "ListProblems" | "ListVerdicts" | "ListVolumes" | "Version"
+        | "WhoAmI" | "CreateLoginCode" | "Logout" | "Tunnel" => {
             json!({})
         }
         other => panic!("add a request for {other}"),

@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use serde_json::{Value, json};
 use shoal_core::model::{
     Bytes, ConsoleSize, ContainerSpec, DnsSpec, HealthCheck, HealthTest, IpcMode, LiveLimits, NetworkMode,
-    Sandbox,
+    Sandbox, UserNamespace,
 };
 use shoal_docker_json::{
     Fields,
@@ -123,6 +123,7 @@ pub(super) fn read(
             _ => IpcMode::Private,
         },
         ipc_service: shared("IpcMode"),
+        user_namespace: UserNamespace::from_name(text(&document.host["UsernsMode"])),
         sandbox: read_sandbox(&document.host, system_paths_unconfined, kernel),
         system_paths_unconfined,
         // Set by `options::security`.

@@ -42,7 +42,8 @@ pub(super) fn request(
     if host["NetworkMode"] == "host" && !is_empty(&host["PortBindings"]) {
         warnings.push("Published ports are discarded when using host network mode".to_owned());
     }
-    if number(&host["PidsLimit"]) <= 0 {
+    // Docker's client sends 0 by default. Only -1 overrides the cluster's limit.
+    if number(&host["PidsLimit"]) == 0 {
         host["PidsLimit"] = Value::Null;
     }
     if !is_empty(&config["WorkingDir"]) {
@@ -250,7 +251,8 @@ fn check_host(host: &Value) -> Result<(), ApiError> {
 }
 
 fn check_namespaces(host: &Value) -> Result<(), ApiError> {
-    let modes: [(&str, &str, &[&str]); 4] = [
+    let modes: [(&str, &str, &[&str]); 5] = [
+        ("UsernsMode", "USER", &["private", "auto"]),
         ("IpcMode", "IPC", &["none", "private", "shareable", "container:"]),
         ("PidMode", "PID", &["private", "container:"]),
         ("UTSMode", "UTS", &[]),

@@ -10,7 +10,7 @@ use crate::containers::{
     resources,
 };
 use serde_json::{Map, Value, json};
-use shoal_core::model::{ContainerSpec, IpcMode, LiveLimits, NetworkMode};
+use shoal_core::model::{ContainerSpec, IpcMode, LiveLimits, NetworkMode, UserNamespace};
 use shoal_docker_json::{
     Dialect,
     container::{env, health, log, mount, ulimit},
@@ -86,6 +86,7 @@ fn describe(spec: &ContainerSpec) -> Value {
         stop_signal, stop_grace, health, oom_score_adj, privileged, read_only, shm_size, groups, ulimits, sysctls,
         cap_add, cap_drop, init, dns, extra_hosts, devices, cdi, device_rules, host_pid, pid_service, ipc, ipc_service,
         system_paths_unconfined, sandbox, memory_swappiness, oom_kill_disable, annotations, log, block_io, console_size,
+        user_namespace,
         // Written by `describe_mounts` and `security_options`.
         mounts: _, no_new_privileges: _, seccomp_unconfined: _, seccomp_profile: _, apparmor: _,
         // Written by `ContainerView::document`.
@@ -119,6 +120,7 @@ fn describe(spec: &ContainerSpec) -> Value {
     let namespaces = json!({
         "PidMode": host_pid.then(|| "host".to_owned()).or_else(|| shared(pid_service)), "IpcMode": ipc_mode,
         "UTSMode": sandbox.host_uts.then_some("host"),
+        "UsernsMode": user_namespace.map(UserNamespace::name),
         "CgroupnsMode": sandbox.private_cgroup_namespace.map(|is_private| if is_private { "private" } else { "host" }),
         "MaskedPaths": paths(&sandbox.masked_paths), "ReadonlyPaths": paths(&sandbox.read_only_paths),
     });
