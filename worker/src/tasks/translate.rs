@@ -110,6 +110,8 @@ pub fn container_spec(
         literal: _,
         // Performed by the worker.
         probe: _,
+        // The scheduler chooses only nodes that report the ability.
+        user_namespace: _,
     } = container;
     let model::Sandbox {
         host_uts,
