@@ -71,3 +71,6 @@ export const useVolumes = () =>
 /** @param {api.Service} service */
 export const useWhy = (service) =>
   useQuery("Control/ServiceWhy", { reference: service.id }, { version: cluster.versionOf(service), every: POLL_MS });
+
+export const useProblems = () =>
+  useQuery("Problems/ListProblems", {}, { version: cluster.versions.nodes, every: POLL_MS });

@@ -1,4 +1,4 @@
-// The manager's verdicts on services, stacks and nodes. The dashboard makes none of its own.
+// The manager's verdicts on services, stacks, nodes and tasks. The dashboard makes none of its own.
 
 import { redraw } from "../redraw.js";
 import { call } from "./calls.js";
@@ -11,13 +11,15 @@ const MAX_AGE_MS = 5000;
 const PAUSE_MS = 100;
 const PAUSE_FACTOR = 4;
 
-/** @type {Record<string, api.Verdict>} */
-let verdicts = {};
+/** @type {Map<string, api.Verdict | undefined>} */
+let verdicts = new Map();
 let changed = Promise.withResolvers();
 
-/** @param {{id: string}} object @returns {Health} */
-export function verdictOf({ id }) {
-  const { tone = "idle", label = "…", running = 0, desired = 0 } = verdicts[id] ?? {};
+/** @param {{id: string}} object */
+export const verdictOf = ({ id }) => toHealth(verdicts.get(id));
+
+/** @param {api.Verdict} verdict @returns {Health} */
+export function toHealth({ tone = "idle", label = "…", running = 0, desired = 0 } = {}) {
   return { tone: /** @type {Health["tone"]} */ (tone), label, running, desired };
 }
 
@@ -33,7 +35,8 @@ export async function watchVerdicts(signal) {
     changed = Promise.withResolvers();
     // The banner shows why the cluster's state is out of date.
     const response = document.hidden ? undefined : await call("Problems/ListVerdicts", {}, signal).catch(() => {});
-    if (response) verdicts = response.verdicts ?? {};
+    if (response) verdicts = new Map(Object.entries(response.verdicts ?? {}));
+    for (const { verdict, tasks = [] } of response?.tasks ?? []) for (const id of tasks) verdicts.set(id, verdict);
     redraw();
     const pause = Math.min(MAX_AGE_MS, Math.max(PAUSE_MS, PAUSE_FACTOR * (performance.now() - start)));
     await sleep(pause);

@@ -2,11 +2,11 @@
 
 import { h } from "preact";
 import { cluster } from "../api/cluster.js";
-import { useNodes, useUsage } from "../api/queries.js";
+import { useNodes, useProblems, useUsage } from "../api/queries.js";
 import { verdictOf } from "../api/verdicts.js";
-import { bytes, plural } from "../format.js";
+import { bytes, enumLabel, plural } from "../format.js";
 import { nodeActions } from "../model/actions.js";
-import { networkProblems, nodeRole } from "../model/status.js";
+import { nodeRole } from "../model/status.js";
 import { actionButtons } from "../ui/action-dialog.js";
 import { statusColumn, usageColumns } from "../ui/columns.js";
 import {
@@ -60,6 +60,7 @@ export function Nodes() {
 export function Node({ name: id }) {
   const [list, usage] = [useNodes(), useUsage({ totalsOnly: true, hosts: true })];
   const node = cluster.nodes.get(id);
+  const problems = useProblems().data?.problems ?? [];
   if (!node) return notFound("node", id);
   const { address, os, arch, engineVersion, resources } = node.description ?? {};
   const meters = usage?.nodes?.[id] && nodeMeters(node, usage.nodes[id]);
@@ -75,6 +76,8 @@ export function Node({ name: id }) {
     Disk: disk(usage?.hosts?.[id]),
     "CPU of tasks": meters?.cpu,
     "Memory of tasks": meters?.memory,
+    Message: node.status.message,
+    Reports: reports(node).join("; "),
     Labels: pairs(node.spec.labels),
   });
   return [
@@ -84,10 +87,22 @@ export function Node({ name: id }) {
       summary: nodeRole(node, list.data),
       actions: actionButtons(nodeActions(node)),
     }),
-    node.status.state !== "NODE_STATE_READY" && node.status.message && notice("bad", node.status.message),
-    networkProblems(node).map((text) => notice("warn", text)),
+    problems
+      .filter(({ object, name }) => object === "node" && name === cluster.nodeName(id))
+      .map(({ cause, nextStep }) => notice("bad", `${cause} · ${nextStep}`)),
     card("Details", details),
     h(TaskTable, { tasks: tasks.filter((task) => task.node === id) }),
+  ];
+}
+
+/**
+ * Returns all that the node reports about its host. The manager decides which of it is a problem.
+ * @param {api.Node} node
+ */
+function reports({ description: { problems = [], paths = [] } = {} }) {
+  return [
+    ...problems.map(({ what }) => what),
+    ...paths.map(({ address, fault }) => `${enumLabel(fault?.replace("PATH_FAULT_", ""))} path to ${address}`),
   ];
 }
 

@@ -3,7 +3,7 @@
 import { h } from "preact";
 import { useState } from "preact/hooks";
 import { cluster } from "../api/cluster.js";
-import { POLL_MS, useNodes, useQuery, useUsage } from "../api/queries.js";
+import { useNodes, useProblems, useUsage } from "../api/queries.js";
 import { verdictOf } from "../api/verdicts.js";
 import { bytes, capitalize, cpu, plural } from "../format.js";
 import { status } from "../model/status.js";
@@ -20,7 +20,7 @@ const PROBLEMS_PER_PAGE = 6;
 
 export function Overview() {
   const [nodes, usage] = [useNodes(), useUsage()];
-  const { data, error } = useQuery("Problems/ListProblems", {}, { version: cluster.versions.nodes, every: POLL_MS });
+  const { data, error } = useProblems();
   const problems = error
     ? [{ ...status("bad", "Unavailable"), name: "Cluster", detail: error.message }]
     : data && [...(data.problems ?? []).map(describe), ...inProgress()];

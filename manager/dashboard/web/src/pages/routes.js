@@ -2,6 +2,7 @@
 
 import { h } from "preact";
 import { useRoutes } from "../api/queries.js";
+import { toHealth } from "../api/verdicts.js";
 import { duration, millis } from "../format.js";
 import { status } from "../model/status.js";
 import { href } from "../router.js";
@@ -92,11 +93,9 @@ function detail({ route, certificate, inMaintenance }) {
 }
 
 /** @param {api.RouteSummary} summary */
-function certificateStatus({ route, certificate: { issued, error } = {} }) {
-  if (issued) {
-    const left = millis(issued.notAfter) - Date.now();
-    return left > 0 ? status(error ? "warn" : "good", `Valid for ${duration(left)}`) : status("bad", "Expired");
-  }
-  if (error) return status("bad", "Failed");
-  return status("idle", isPlain(route) ? "Plain HTTP" : "Self-signed");
+function certificateStatus({ route, certificate, certificateVerdict }) {
+  if (!certificateVerdict) return status("idle", isPlain(route) ? "Plain HTTP" : "Self-signed");
+  const { tone, label } = toHealth(certificateVerdict);
+  const left = millis(certificate?.issued?.notAfter) - Date.now();
+  return status(tone, tone !== "bad" && left > 0 ? `${label} for ${duration(left)}` : label);
 }

@@ -2,8 +2,9 @@
 
 import { h } from "preact";
 import { useQuery, useVolumes } from "../api/queries.js";
+import { toHealth } from "../api/verdicts.js";
 import { bytes, dateTime, duration, enumLabel, millis } from "../format.js";
-import { backupStatus, status } from "../model/status.js";
+import { status } from "../model/status.js";
 import { backupActions, volumeActions } from "../model/volume-actions.js";
 import { href } from "../router.js";
 import { actionButtons } from "../ui/action-dialog.js";
@@ -52,7 +53,7 @@ export function Volumes() {
       },
       { title: "Used by", kind: "text", minor: true, value: (volume) => volume.users?.join(" "), cell: users },
       { title: "Mirror", kind: "text", minor: true, value: (volume) => volume.mirror?.status },
-      statusColumn((volume) => backupStatus(volume.backup), "Backup"),
+      statusColumn((volume) => toHealth(volume.backupVerdict), "Backup"),
       ageColumn("Last backup", (volume) => volume.backup?.last?.time),
     ],
   });
@@ -77,7 +78,7 @@ export function Volume({ name, tab: node }) {
       "Used by": users(volume),
       Mirror: mirror && `${mirror.status}; ${mirror.usedPercent ?? 0}% of ${bytes(mirror.size)} used`,
       Standby: mirror?.standby,
-      Backup: badge(backupStatus(backup)),
+      Backup: badge(toHealth(volume.backupVerdict)),
       Store: policy?.store ?? backup?.store,
       Schedule: policy?.everyNs ? `Every ${duration(millis(policy.everyNs))}` : mono(cronText(policy?.cron)),
       Retention: Object.entries(policy?.keep ?? {})

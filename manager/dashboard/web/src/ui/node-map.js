@@ -3,7 +3,7 @@
 import { cluster } from "../api/cluster.js";
 import { verdictOf } from "../api/verdicts.js";
 import { bytes, compareText, cpu, plural } from "../format.js";
-import { isLive, nodeRole, taskName, taskStatus, TONES, urgency } from "../model/status.js";
+import { isLive, nodeRole, taskName, TONES, urgency } from "../model/status.js";
 import { href, serviceHref } from "../router.js";
 import { badge, card, link, meter, nodeLink } from "./elements.js";
 import { html } from "./html.js";
@@ -75,11 +75,11 @@ export function nodeMap(list, usage) {
  */
 function taskSquares(tasks, hasNames) {
   const ordered = hasNames ? tasks.toSorted((a, b) => compareText(taskName(a), taskName(b))) : tasks;
-  const byTone = Map.groupBy(ordered, (task) => taskStatus(task).tone);
+  const byTone = Map.groupBy(ordered, (task) => verdictOf(task).tone);
   return TONES.flatMap((tone) => byTone.get(tone) ?? [])
     .slice(0, MAX_SQUARES)
     .map((task) => {
-      const [{ tone, label }, name] = [taskStatus(task), taskName(task)];
+      const [{ tone, label }, name] = [verdictOf(task), taskName(task)];
       const service = cluster.services.get(task.service);
       return html`
         <a key=${task.id} class="task ${tone}" tabindex="-1" title="${name}: ${label}"

@@ -4,8 +4,9 @@ import { useState } from "preact/hooks";
 import { cluster } from "../api/cluster.js";
 import { useUsage } from "../api/queries.js";
 import { canOperate } from "../api/session.js";
+import { verdictOf } from "../api/verdicts.js";
 import { enumLabel } from "../format.js";
-import { isLive, isRunning, taskName, taskStatus } from "../model/status.js";
+import { isLive, isRunning, taskName } from "../model/status.js";
 import { serviceHref } from "../router.js";
 import { ageColumn, statusColumn, usageColumns } from "./columns.js";
 import { checkbox } from "./controls.js";
@@ -37,7 +38,7 @@ export function TaskTable({ tasks, service }) {
         cell: (task) =>
           service ? html`<span title=${task.id}>${taskName(task)}</span>` : taskLink(task, taskName(task)),
       },
-      statusColumn(taskStatus),
+      statusColumn(verdictOf),
       { title: "Node", value: (task) => cluster.nodeName(task.node), cell: (task) => nodeLink(task.node) },
       { title: "Revision", minor: true, value: (task) => Number(task.revision) },
       ...usageColumns(usage?.tasks),

@@ -3,10 +3,11 @@
 import { h } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { cluster } from "../../api/cluster.js";
+import { verdictOf } from "../../api/verdicts.js";
 import { compareText, dateTime, millis, shortId, wallBefore } from "../../format.js";
 import { downloadLog } from "../../model/log-download.js";
 import { followLog, MAX_LINES } from "../../model/log-tail.js";
-import { taskName, taskStatus } from "../../model/status.js";
+import { taskName } from "../../model/status.js";
 import { serviceHref } from "../../router.js";
 import { checkbox, commandBox, searchBox, select, useDebounced } from "../../ui/controls.js";
 import { card, emptyState, errorNotice, notice } from "../../ui/elements.js";
@@ -117,7 +118,7 @@ function bounds(range) {
 /** @param {api.Task[]} tasks */
 export function taskOptions(tasks) {
   return tasks
-    .map((task) => [task.id, `${taskName(task)} · ${taskStatus(task).label} · ${shortId(task.id)}`])
+    .map((task) => [task.id, `${taskName(task)} · ${verdictOf(task).label} · ${shortId(task.id)}`])
     .sort((a, b) => compareText(a[1], b[1]));
 }
 
