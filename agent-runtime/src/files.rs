@@ -5,6 +5,7 @@
 //! supplies the container's root.
 
 pub(crate) mod changes;
+pub(crate) mod mapped_root;
 pub(crate) mod mounts;
 pub(crate) mod pack;
 pub(crate) mod path;

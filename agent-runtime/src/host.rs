@@ -24,6 +24,8 @@ pub struct HostFacts {
     pub cgroups: CgroupLayout,
     /// Whether AppArmor is active.
     pub apparmor: bool,
+    /// Whether the daemon runs without root, in a user namespace.
+    pub rootless: bool,
 }
 
 /// The cgroup hierarchies mounted on this host.
@@ -32,6 +34,7 @@ pub struct CgroupLayout {
     /// The cgroup version that has the controllers.
     pub version: CgroupVersion,
     /// The hierarchies that a container joins: the unified one with v2, otherwise every mounted v1 hierarchy.
+    /// A rootless daemon has its delegated cgroup instead, or none.
     pub hierarchies: Vec<CgroupHierarchy>,
 }
 

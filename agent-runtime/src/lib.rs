@@ -64,6 +64,7 @@ pub use runtime::wait::WaitError;
 pub use runtime::writers::{ContainerWrites, WritableMount};
 pub use shoal_run_dir::log as log_files;
 pub use shoal_run_dir::pid::{has_ended, is_host_root};
+pub use shoal_run_dir::request::IDMAP;
 pub use stats::detailed::{BlockCount, DetailedStats, Interface, Throttling};
 pub use stats::{Stats, StatsError};
 

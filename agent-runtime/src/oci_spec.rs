@@ -16,12 +16,14 @@ mod linux;
 mod mounts;
 mod resources;
 mod thermal;
+mod unprivileged;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use oci_spec::runtime as oci;
 use shoal_images::image::ImageConfig;
+use shoal_run_dir::id_range::IdRange;
 use shoal_run_dir::process::{Capabilities, FinalProcess, VERSION};
 use shoal_run_dir::request::Bind;
 use thiserror::Error;
@@ -68,12 +70,22 @@ pub struct SpecPaths {
     pub ipc_namespace: Option<PathBuf>,
     /// Mount namespace of the container that owns the joined IPC namespace, which holds its `/dev/shm`.
     pub shm_namespace: Option<PathBuf>,
+    /// The container's user namespace, if it is not the daemon's.
+    pub user_namespace: Option<UserNamespace>,
     /// Directories of the spec's volumes, by name.
     pub volumes: BTreeMap<String, PathBuf>,
     /// Layers of the mounted images, topmost first, by the digest in the spec.
     pub images: BTreeMap<String, Vec<PathBuf>>,
     /// Major and minor numbers of the disks that have I/O limits.
     pub block_devices: BTreeMap<PathBuf, (u32, u32)>,
+}
+
+/// The user namespace of a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UserNamespace {
+    pub range: IdRange,
+    /// Another container's namespace to join. Otherwise `shoal-spawn` creates one.
+    pub joined: Option<PathBuf>,
 }
 
 /// All inputs of [`build`].
@@ -88,6 +100,13 @@ pub struct Inputs<'a> {
     pub paths: &'a SpecPaths,
     /// The spec's devices, resolved on this host.
     pub devices: &'a [HostDevice],
+}
+
+impl Inputs<'_> {
+    /// Returns whether root in the container is an ordinary user of the host.
+    fn is_unprivileged(&self) -> bool {
+        self.host.rootless || self.paths.user_namespace.is_some()
+    }
 }
 
 /// The output of [`build`].
@@ -122,6 +141,7 @@ impl SpecError {
 
 /// Builds the OCI config and the final process. An error names the offending field.
 pub fn build(inputs: &Inputs<'_>) -> Result<BuiltSpec, SpecError> {
+    unprivileged::check(inputs)?;
     let process = main_process(inputs)?;
     let (mounts, binds) = mounts::build_mounts(inputs)?;
     let mut config = oci::SpecBuilder::default()
@@ -184,6 +204,11 @@ fn main_process(inputs: &Inputs<'_>) -> Result<FinalProcess, SpecError> {
         terminal: spec.tty,
         seccomp: spec.seccomp_profile.is_some() || !(spec.privileged || spec.seccomp_unconfined),
         seccomp_flags: 0,
+        id_range: inputs
+            .paths
+            .user_namespace
+            .as_ref()
+            .map(|namespace| namespace.range),
     })
 }
 

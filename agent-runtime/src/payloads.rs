@@ -14,6 +14,7 @@ use rustix::mount::{
     fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, fspick,
 };
 use serde::{Deserialize, Serialize};
+use shoal_run_dir::id_range::IdRange;
 use shoal_run_dir::layout::{self, RunDir};
 use zeroize::Zeroizing;
 
@@ -76,8 +77,30 @@ impl PayloadFiles {
 
     /// Copies the files to a new tmpfs for another container. Blocking.
     pub fn copy(&self) -> io::Result<Self> {
+        self.copy_as(self.files.clone())
+    }
+
+    /// Copies the files for a container with a user namespace. A tmpfs cannot be idmapped before Linux 6.3.
+    pub(crate) fn shifted(&self, range: IdRange) -> io::Result<Self> {
+        let shift = |id: u32| {
+            let beyond = || {
+                format!(
+                    "expected an owner below {} in a user namespace, found {id}",
+                    IdRange::SIZE
+                )
+            };
+            range.host_id(id).ok_or_else(|| io::Error::other(beyond()))
+        };
+        let mut files = self.files.clone();
+        for file in &mut files {
+            (file.uid, file.gid) = (shift(file.uid)?, shift(file.gid)?);
+        }
+        self.copy_as(files)
+    }
+
+    fn copy_as(&self, files: Vec<PayloadFile>) -> io::Result<Self> {
         let contents: io::Result<Contents> = (0..self.files.len()).map(|number| self.read(number)).collect();
-        Self::make(self.files.clone(), &contents?)
+        Self::make(files, &contents?)
     }
 
     /// Returns the environment variables, each without a final line break. An error does not show the content.

@@ -141,7 +141,8 @@ impl CgroupDirs<'_> {
     }
 
     fn any_exists(&self) -> bool {
-        self.directories().any(|(_, directory)| directory.is_dir())
+        // A rootless daemon without cgroups has no figures for its running containers.
+        self.layout.hierarchies.is_empty() || self.directories().any(|(_, directory)| directory.is_dir())
     }
 
     /// Reads a controller's file. Returns `None` if the host or the cgroup lacks it.

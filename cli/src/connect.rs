@@ -4,6 +4,7 @@
 //! `context use`, and the local socket (of the installed daemon, or else of `dev up`). Unix sockets need no
 //! certificate; TCP uses mutual TLS, or the token in `SHOAL_TOKEN`.
 
+pub(crate) mod dev_dirs;
 pub(crate) mod hold_notice;
 pub(crate) mod local;
 pub(crate) mod project;
@@ -48,12 +49,8 @@ use tonic::{
 };
 use tower::{BoxError, Service};
 
-/// The sockets of an installed daemon and of `dev up`.
+/// The socket of an installed daemon.
 pub(crate) const SOCKET: &str = "/run/shoal/shoal.sock";
-pub(crate) const DEV_SOCKET: &str = "/run/shoal-dev/shoal.sock";
-
-/// The default state directory of `dev up`.
-pub(crate) const DEV_STATE_DIR: &str = "/var/lib/shoal-dev";
 
 /// The address of a daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -508,7 +505,7 @@ fn socket_error(path: &Path, error: &io::Error) -> anyhow::Error {
         ),
         io::ErrorKind::PermissionDenied => hinted(
             format!("permission denied on {display}"),
-            "Run the command as root (sudo), or let the group shoal use it: as root `groupadd -f shoal` and \
+            "Start a cluster of your own with `shoal dev up`, run the command as root (sudo), or let the group shoal use it: as root `groupadd -f shoal` and \
              `usermod -aG shoal USER`;\nthen start the daemon again, which gives its socket to that group, and log in again.",
         ),
         _ => hinted(format!("cannot connect to {display}: {error}"), ""),

@@ -294,6 +294,12 @@ pub enum NodeCommand {
     /// List the crash points of a test build, one per line.
     #[command(hide = true)]
     CrashPoints,
+    /// Keep the namespaces and the uplink of a rootless cluster.
+    #[command(hide = true)]
+    HoldNamespaces {
+        #[arg(id = "directory")]
+        run_dir: PathBuf,
+    },
     /// Write the man pages to an existing directory.
     #[command(hide = true)]
     GenerateMan { dir: PathBuf },

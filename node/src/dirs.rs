@@ -37,7 +37,7 @@ pub struct NodeDirs {
 pub enum NodeDirsError {
     #[error(
         "shoald needs root to create containers, but runs as user id {uid}: start it with sudo or as a \
-         system service (rootless mode is not supported yet)"
+         system service, or run a one-node cluster without root with `shoal dev up`"
     )]
     NotRoot { uid: String },
     #[error(
@@ -121,6 +121,7 @@ impl NodeDirs {
             registries: config.registries.clone(),
             cdi_dirs: config.cdi_spec_dirs.clone(),
             favordynmods: config.favordynmods,
+            delegated_cgroup: crate::rootless::delegated_cgroup(config),
             reserved_memory: config.reserved_memory.map(|size| size.0),
         })
         .await

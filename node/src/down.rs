@@ -37,6 +37,8 @@ pub enum DownError {
     },
     #[error("removing this node's container network")]
     Network(#[from] shoal_overlay_net::OpenError),
+    #[error(transparent)]
+    Rootless(#[from] crate::rootless::RootlessError),
     #[error("stopping the mirrors")]
     Mirrors(#[source] std::io::Error),
     #[error("stopping shoal-docker")]
@@ -73,6 +75,7 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     docker_api::kill_unused(dirs.tag.as_str(), &[]).map_err(DownError::Docker)?;
     let socket = DockerSocket::new(&config.run_dir);
     socket.remove_placeholder().map_err(DownError::Docker)?;
+    crate::rootless::release(config)?;
     remove_dir(&config.run_dir)?;
     if purge {
         remove_dir(&config.state_dir)?;

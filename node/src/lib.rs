@@ -32,6 +32,7 @@ mod renewal;
 mod reserve;
 mod resolver;
 pub mod roles;
+pub mod rootless;
 mod router;
 mod routes;
 pub mod socket;

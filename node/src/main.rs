@@ -5,7 +5,7 @@ use rustix::fs::Mode;
 use shoal_agent_runtime::priority;
 use shoal_node::args::{NodeArgs, NodeCommand};
 use shoal_node::config::NodeConfig;
-use shoal_node::{core_dump, daemon, down, file_limit, log, manual};
+use shoal_node::{core_dump, daemon, down, file_limit, log, manual, rootless};
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -38,9 +38,13 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
             return manual::write_man_pages(dir)
                 .with_context(|| format!("cannot write to {}", dir.display()));
         }
+        Some(NodeCommand::HoldNamespaces { run_dir }) => rootless::holder::run(run_dir),
         Some(NodeCommand::Down { .. }) | None => {}
     }
     let config = NodeConfig::load(args).context("cannot start with these settings")?;
+    if rootless::is_outside(&config) {
+        match rootless::enter(&config, command.is_none())? {}
+    }
     log::init(&config);
     file_limit::raise();
     core_dump::disable();
@@ -60,7 +64,7 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
             Some(NodeCommand::Down { purge }) => {
                 down::down(&config, purge).await.context("cleanup is incomplete")
             }
-            Some(NodeCommand::CrashPoints | NodeCommand::GenerateMan { .. }) => Ok(()),
+            Some(_) => Ok(()),
             None => daemon::run(config).await.map_err(anyhow::Error::from),
         }
     });

@@ -282,7 +282,7 @@ impl Roles {
         }
         if self.config.dev {
             let spec = InitSpec {
-                cluster: ClusterSpec::initial(),
+                cluster: crate::rootless::with_route_ports(ClusterSpec::initial()),
                 listen: None,
                 advertise: self.config.advertise.clone(),
                 data_path: None,

@@ -171,6 +171,7 @@ impl Engine {
         let fast_path = FastPath::start(&kernel.router.namespace)?;
         let observed = Observed {
             timeout_policies: kernel.timeout_policies,
+            rootless: crate::namespace::substitute_host().is_some(),
             ..Observed::default()
         };
         let mut engine = Self {

@@ -2,18 +2,42 @@
 //!
 //! Only this crate's threads enter another namespace. If a thread cannot return, the process aborts, because
 //! that thread's later work would happen in the wrong namespace.
+//!
+//! A rootless daemon runs in the machine's namespace, which it can neither configure nor enter again. A namespace of its
+//! own takes the host's place, and every visit to another one happens on a new thread.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use nix::sched::{CloneFlags, setns, unshare};
 use rustix::io::Errno;
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use serde::{Deserialize, Serialize};
+
+/// The environment variable with the path of the namespace that takes the host's place for a rootless daemon.
+pub const HOST_NAMESPACE_VAR: &str = "SHOAL_HOST_NAMESPACE";
+
+/// Stands for the path of an open namespace in errors.
+const ENTERED: &str = "of an endpoint";
+
+/// Returns the value of [`HOST_NAMESPACE_VAR`].
+pub fn substitute_host() -> Option<&'static Path> {
+    static PATH: LazyLock<Option<PathBuf>> =
+        LazyLock::new(|| std::env::var_os(HOST_NAMESPACE_VAR).map(Into::into));
+    PATH.as_deref()
+}
+
+/// Runs `call` in the namespace that has the link to the router. Sockets and threads that it creates stay there.
+pub fn in_host<T: Send>(call: impl FnOnce() -> T + Send) -> Result<T, NamespaceError> {
+    match substitute_host() {
+        Some(path) => Namespace::open(path)?.enter(call),
+        None => Ok(call()),
+    }
+}
 
 /// A handle that keeps a network namespace alive.
 #[derive(Debug, Clone)]
@@ -131,14 +155,28 @@ impl Namespace {
         self.id
     }
 
-    /// Runs `call` inside the namespace, on the calling thread.
-    pub fn enter<T>(&self, call: impl FnOnce() -> T) -> Result<T, NamespaceError> {
-        let inside = Path::new("of an endpoint");
+    /// Runs `call` inside the namespace, on the calling thread if that can return afterwards.
+    pub fn enter<T: Send>(&self, call: impl FnOnce() -> T + Send) -> Result<T, NamespaceError> {
+        static MACHINE: LazyLock<Option<NamespaceId>> = LazyLock::new(|| {
+            substitute_host().and_then(|_| NamespaceId::from_path(Path::new("/proc/self/ns/net")).ok())
+        });
         let original = Self::current()?;
-        setns(self.descriptor.as_fd(), CloneFlags::CLONE_NEWNET)
-            .map_err(|errno| failed("enter the network namespace", inside)(errno.into()))?;
+        if Some(original.id) == *MACHINE {
+            return self.visit(call);
+        }
+        self.switch()?;
         let _guard = RestoreGuard(original);
         Ok(call())
+    }
+
+    /// Runs `call` inside the namespace, on a new thread.
+    pub fn visit<T: Send>(&self, call: impl FnOnce() -> T + Send) -> Result<T, NamespaceError> {
+        on_own_thread(Path::new(ENTERED), |_| self.switch().map(|()| call()))
+    }
+
+    fn switch(&self) -> Result<(), NamespaceError> {
+        setns(self.descriptor.as_fd(), CloneFlags::CLONE_NEWNET)
+            .map_err(|errno| failed("enter the network namespace", Path::new(ENTERED))(errno.into()))
     }
 }
 
@@ -175,15 +213,17 @@ pub fn unpin(path: &Path) -> Result<(), NamespaceError> {
     }
 }
 
-/// Runs `make` on a new thread, because a thread that unshared its namespace cannot be reused.
+/// Runs `make` on a new thread, because a thread that has left its namespace for good cannot be reused.
 fn on_own_thread<T: Send>(
     path: &Path,
     make: impl FnOnce(&Path) -> Result<T, NamespaceError> + Send,
 ) -> Result<T, NamespaceError> {
-    let result = std::thread::scope(|scope| scope.spawn(|| make(path)).join());
-    result.unwrap_or_else(|_panic| {
-        let ended = io::Error::other("its thread panicked");
-        Err(failed("create a network namespace for", path)(ended))
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || make(path));
+        let result = thread
+            .map_err(failed("start a thread for the network namespace", path))?
+            .join();
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 

@@ -62,6 +62,9 @@ pub enum OpenError {
     /// The router's namespace could not be created or opened.
     #[error("the router's network namespace")]
     Router(#[source] NamespaceError),
+    /// The namespace that takes the host's place could not be entered.
+    #[error("the rootless daemon's network namespace")]
+    Host(#[source] NamespaceError),
     /// `shoal-net` could not be stopped.
     #[error("stop shoal-net")]
     Process(#[source] std::io::Error),
@@ -241,12 +244,13 @@ impl Net {
     }
 }
 
-/// Starts the engine. It must start in the host's namespace, which is where the blocking pool's threads are.
+/// Starts the engine. Its threads stay in the host's namespace.
 async fn start(config: NetConfig, desired: Desired) -> Result<EngineThread, OpenError> {
     let opened = tokio::task::spawn_blocking(move || {
         let router = open_router(&config.router()).map_err(OpenError::Router)?;
         let mesh = config.mesh();
-        Ok(EngineThread::start(config.tag, router, mesh, desired)?)
+        let started = namespace::in_host(|| EngineThread::start(config.tag, router, mesh, desired));
+        Ok(started.map_err(OpenError::Host)??)
     });
     opened
         .await
@@ -259,7 +263,7 @@ pub async fn purge(config: NetConfig) -> Result<(), OpenError> {
     let done = tokio::task::spawn_blocking(move || {
         process::end(&config.process_config()).map_err(OpenError::Process)?;
         crate::floating::Leases::new(&config.run_dir).clear();
-        engine::purge(&config.tag)?;
+        namespace::in_host(|| engine::purge(&config.tag)).map_err(OpenError::Host)??;
         namespace::unpin(&config.router()).map_err(OpenError::Router)
     });
     done.await

@@ -52,6 +52,8 @@ pub struct Observed {
     pub legacy: BTreeSet<Family>,
     /// Whether the kernel supports conntrack timeout policies (`CONFIG_NF_CONNTRACK_TIMEOUT`).
     pub timeout_policies: bool,
+    /// Whether the node runs without root, where the kernel may forbid rules that rewrite packets.
+    pub rootless: bool,
     /// The WireGuard implementation, or `None` if the node has no key.
     pub wireguard: Option<Kind>,
     /// The state of the WireGuard device, if it exists and responds.

@@ -13,11 +13,13 @@ use crate::{
     root::RootFileSystem,
     service::{is_running, json_lines},
     until,
+    user::{USER_HOME, USER_ID, User, UserCgroup},
 };
 use anyhow::{Context, Result, bail, ensure};
 use std::{
     ffi::OsStr,
     fs::{self, File},
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
     sync::Mutex,
@@ -52,6 +54,8 @@ pub struct HostOptions {
     pub state_dir: Option<&'static str>,
     /// Clock offset from the machine, such as `+80d` or `-1d`. `set_clock` changes it.
     pub clock: Option<&'static str>,
+    /// The ordinary user who runs the cluster instead of root.
+    pub user: Option<User>,
 }
 
 /// Library preloaded to fake a host's clock.
@@ -71,6 +75,7 @@ impl Default for HostOptions {
             ext4: false,
             state_dir: None,
             clock: None,
+            user: None,
         }
     }
 }
@@ -90,6 +95,7 @@ pub struct Host {
     options: HostOptions,
     /// Directory of the binaries.
     bin_dir: PathBuf,
+    user_cgroup: Option<UserCgroup>,
     finished: bool,
 }
 
@@ -102,7 +108,7 @@ impl Host {
     }
 
     /// Creates a host without starting its daemon.
-    pub fn new(name: &str, options: HostOptions) -> Result<Self> {
+    pub fn new(name: &str, mut options: HostOptions) -> Result<Self> {
         if !rustix::process::geteuid().is_root() {
             bail!("host tests create namespaces and mounts: run them as root");
         }
@@ -110,7 +116,13 @@ impl Host {
             .prefix("shoal-test-")
             .tempdir_in("/var/tmp")?;
         let root = RootFileSystem::new(dir.path(), options.disk, options.ext4)?;
+        options.user = options.user.or(User::from_environment().filter(|_| options.dev));
+        let cgroup_name = dir.path().file_name().unwrap_or_default().to_string_lossy();
+        let is_delegated = options.user == Some(User::Delegated);
         let host = Self {
+            user_cgroup: is_delegated
+                .then(|| UserCgroup::create(&cgroup_name))
+                .transpose()?,
             name: name.to_owned(),
             holder: boot(&root, name)?,
             root,
@@ -122,6 +134,7 @@ impl Host {
             options,
             finished: false,
         };
+        host.admit_user()?;
         if let Some(offset) = host.options.clock {
             host.set_clock(offset)?;
         }
@@ -247,8 +260,33 @@ impl Host {
         Ok(())
     }
 
-    /// Returns a command that runs on the host.
+    /// Returns whether an ordinary user runs the host's cluster.
+    pub fn is_rootless(&self) -> bool {
+        self.options.user.is_some()
+    }
+
+    /// Returns a command that runs on the host, as the user who runs its cluster.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        self.command_in(None, program)
+    }
+
+    /// Like `command`, but starts in the cgroup whose `cgroup.procs` is given.
+    fn command_in(&self, cgroup: Option<PathBuf>, program: impl AsRef<OsStr>) -> Command {
+        if !self.is_rootless() {
+            return self.root_command(program);
+        }
+        let mut command = self.root_command("sh");
+        let script = format!(
+            r#"echo $$ >"$0" && exec setpriv --reuid {USER_ID} --regid {USER_ID} --clear-groups "$@""#
+        );
+        command
+            .args(["-c", &script])
+            .arg(cgroup.unwrap_or("/dev/null".into()))
+            .arg(program);
+        command
+    }
+
+    pub(crate) fn root_command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.args([
             "--target",
@@ -271,6 +309,17 @@ impl Host {
     }
 
     fn with_environment(&self, mut command: Command) -> Command {
+        if self.is_rootless() {
+            command.env("HOME", USER_HOME);
+            for name in [
+                "XDG_CONFIG_HOME",
+                "XDG_DATA_HOME",
+                "XDG_RUNTIME_DIR",
+                "DBUS_SESSION_BUS_ADDRESS",
+            ] {
+                command.env_remove(name);
+            }
+        }
         command.env(
             "SHOAL_HOST",
             format!("unix://{}/shoal.sock", self.run_dir().display()),
@@ -295,7 +344,12 @@ impl Host {
 
     /// Runs `shoal` and returns its status and output.
     pub fn shoal_output(&self, args: &[&str]) -> Result<Output> {
-        self.output(self.program("shoal"), args)
+        let mut command = self.with_environment(Command::new(self.program("shoal")));
+        if self.is_rootless() {
+            command.uid(USER_ID).gid(USER_ID);
+        }
+        self.holder
+            .inside(|| Ok(command.args(args).output()?))
             .with_context(|| format!("cannot run shoal {args:?}"))
     }
 
@@ -347,7 +401,8 @@ impl Host {
             .create(true)
             .append(true)
             .open(self.dir.path().join("shoald.log"))?;
-        let mut command = self.command(self.program("shoald"));
+        let scope = self.user_cgroup.as_ref().map(UserCgroup::new_scope).transpose()?;
+        let mut command = self.command_in(scope, self.program("shoald"));
         if self.options.dev {
             command.arg("--dev");
         }

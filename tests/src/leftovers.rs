@@ -7,6 +7,7 @@
 use crate::{WAIT_TIMEOUT, network::links_of, until};
 use anyhow::{Context, Result, ensure};
 use std::{
+    collections::BTreeSet,
     fmt, fs,
     path::{Path, PathBuf},
     process::Command,
@@ -123,24 +124,42 @@ pub fn read_tag(state_dir: &Path) -> Option<String> {
     content.split_whitespace().next().map(str::to_owned)
 }
 
-/// Lists the processes in the holder's mount or network namespace, except the holder itself.
+/// Lists the processes in the holder's mount or network namespace, except the holder itself, and those in the user
+/// namespace of a rootless cluster there.
 pub(crate) fn processes(holder: u32) -> Result<Vec<(u32, String)>> {
     let namespace = |pid: u32, kind: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok();
-    let (mount, network) = (namespace(holder, "mnt"), namespace(holder, "net"));
-    let mut found = Vec::new();
-    for entry in fs::read_dir("/proc")? {
-        let Ok(pid) = entry?.file_name().to_string_lossy().parse::<u32>() else {
-            continue;
-        };
-        let inside = [(&mount, "mnt"), (&network, "net")]
+    let mut shared = Vec::from_iter(
+        ["mnt", "net"]
             .into_iter()
-            .any(|(ours, kind)| ours.is_some() && namespace(pid, kind) == *ours);
-        if inside && pid != holder {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            found.push((pid, String::from_utf8_lossy(&line).replace('\0', " ")));
-        }
+            .filter_map(|kind| Some((kind, namespace(holder, kind)?))),
+    );
+    let pids = fs::read_dir("/proc")?.flatten();
+    let pids =
+        Vec::from_iter(pids.filter_map(|entry| entry.file_name().to_string_lossy().parse::<u32>().ok()));
+    let members = |shared: &[(&str, PathBuf)]| {
+        let is_inside = |pid: &u32| {
+            shared
+                .iter()
+                .any(|(kind, ours)| namespace(*pid, kind).as_ref() == Some(ours))
+        };
+        Vec::from_iter(
+            pids.iter()
+                .copied()
+                .filter(|pid| *pid != holder && is_inside(pid)),
+        )
+    };
+    let (mut found, machine) = (members(&shared), namespace(holder, "user"));
+    let users = found.iter().filter_map(|pid| namespace(*pid, "user"));
+    let users = BTreeSet::from_iter(users.filter(|user| Some(user) != machine.as_ref()));
+    if !users.is_empty() {
+        shared.extend(users.into_iter().map(|user| ("user", user)));
+        found = members(&shared);
     }
-    Ok(found)
+    let describe = |pid| {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        (pid, String::from_utf8_lossy(&line).replace('\0', " "))
+    };
+    Ok(found.into_iter().map(describe).collect())
 }
 
 /// Lists Shoal's objects in the holder's network namespace.

@@ -45,6 +45,7 @@ mod skip;
 mod smooth;
 mod terminal;
 mod transfers;
+mod user;
 mod wait;
 mod webhook;
 
@@ -83,5 +84,6 @@ pub use service::{SLEEP, is_running, json_lines, text};
 pub use skip::{skip_without_peer, skips_without, take_skipped};
 pub use smooth::start_smooth;
 pub use terminal::InteractiveShell;
+pub use user::{USER_HOME, USER_ID, USER_VAR, User};
 pub use wait::{until, until_precise};
 pub use webhook::{Webhook, receive_http};

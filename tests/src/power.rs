@@ -61,7 +61,7 @@ impl Host {
         }
         self.holder = next;
         self.is_off = true;
-        Ok(())
+        self.admit_user()
     }
 
     /// Boots a host after `power_off`, without starting its daemon. `start_daemon` and `spawn_daemon` call this if needed.

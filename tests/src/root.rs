@@ -58,8 +58,13 @@ impl Host {
     pub fn write_file(&self, path: impl AsRef<Path>, content: impl AsRef<[u8]>) -> Result<()> {
         let (path, content) = (path.as_ref(), content.as_ref());
         let written = self.holder.inside(|| {
+            let created = Vec::from_iter(
+                path.ancestors()
+                    .take_while(|path| self.is_rootless() && !path.exists()),
+            );
             fs::create_dir_all(path.parent().context("the path has no parent")?)?;
-            Ok(fs::write(path, content)?)
+            fs::write(path, content)?;
+            created.into_iter().try_for_each(crate::user::give_to_user)
         });
         written.with_context(|| format!("cannot write {} on {}", path.display(), self.name()))
     }

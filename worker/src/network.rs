@@ -15,6 +15,7 @@ pub mod ports;
 pub mod proxy;
 mod status;
 mod translation;
+pub mod uplink;
 
 pub(crate) use admin::NetworkAdmin;
 pub(crate) use build_network::BuildNetwork;

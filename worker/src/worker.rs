@@ -467,7 +467,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         conditions: [].into(),
         filling_service: None,
         user_namespaces: Some(shoal_core::model::UserNamespaceSupport {
-            obstacle: Some("unsupported".to_owned()),
+            obstacle: runtime.user_namespace_obstacle(),
         }),
         encryption: None,
         paths: BTreeMap::new(),

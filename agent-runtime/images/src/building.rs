@@ -198,6 +198,7 @@ impl Images {
         owner: Option<(u32, u32)>,
     ) -> Result<bool, BuildStoreError> {
         let target = UnpackTarget {
+            id_offset: 0,
             base: PathBuf::new(),
             owner,
             keep_kinds: false,

@@ -13,6 +13,7 @@ mod fixtures;
 pub mod image;
 mod registry;
 pub mod reopening;
+pub mod rootless;
 pub mod sled_sync;
 pub mod snapshot;
 mod sys;

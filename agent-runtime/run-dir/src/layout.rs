@@ -33,6 +33,8 @@ pub const PROCESS: &str = "process.json";
 pub const PAYLOADS: &str = "payloads";
 /// The [`crate::request::CreateRequest`].
 pub const CREATE: &str = "create.json";
+/// The [`crate::id_range::IdRange`] of a container with its own user namespace (daemon only).
+pub const ID_RANGE: &str = "id-range.json";
 /// The compiled seccomp BPF program.
 pub const SECCOMP: &str = "seccomp.bpf";
 /// `libcontainer`'s state directory.

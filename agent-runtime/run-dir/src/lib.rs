@@ -7,6 +7,8 @@
 pub mod conf;
 pub mod crash;
 pub mod exit;
+#[cfg(feature = "json")]
+pub mod id_range;
 pub mod layout;
 pub mod log;
 pub mod message;

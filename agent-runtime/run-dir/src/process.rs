@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::id_range::IdRange;
+
 /// The version of [`FinalProcess`] that this build writes and reads.
 pub const VERSION: u32 = 1;
 
@@ -49,6 +51,9 @@ pub struct FinalProcess {
     /// `SECCOMP_FILTER_FLAG_*` flags for loading the filter.
     #[serde(default)]
     pub seccomp_flags: u32,
+    /// The host's IDs of the container's user namespace, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id_range: Option<IdRange>,
 }
 
 /// One resource limit.

@@ -44,7 +44,13 @@ pub struct CreateRequest {
     /// Whether to create `/.dockerenv` and `/etc/mtab`.
     #[serde(default)]
     pub marker_files: bool,
+    /// Whether the daemon runs in a user namespace.
+    #[serde(default)]
+    pub rootless: bool,
 }
+
+/// The option of a bind mount whose files have the same owners in a container's user namespace as on the disk.
+pub const IDMAP: &str = "idmap";
 
 /// Bind mount options that `libcontainer` does not implement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

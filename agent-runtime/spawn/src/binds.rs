@@ -9,6 +9,7 @@
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use oci_spec::runtime::{Mount, Spec};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat, openat2};
@@ -21,6 +22,7 @@ use shoal_run_dir::request::{Bind, Propagation};
 use crate::failure::{Context, Failure};
 use crate::rootfs::{Layers, open_path};
 use crate::sys::{self, MountChange};
+use crate::user_namespace::UserNamespace;
 
 /// Mount point of the container's terminal.
 const CONSOLE: &str = "/dev/console";
@@ -54,7 +56,11 @@ pub(crate) struct LateBind {
 
 impl Binds {
     /// Clones the source trees. Must be called in the host's mount namespace.
-    pub(crate) fn open(binds: &[Bind], config: &Spec) -> Result<Self, Failure> {
+    pub(crate) fn open(
+        binds: &[Bind],
+        config: &Spec,
+        users: Option<&UserNamespace>,
+    ) -> Result<Self, Failure> {
         let mounts = config.mounts().as_deref().unwrap_or_default();
         let open = |bind: &Bind| {
             let index = mounts
@@ -64,7 +70,7 @@ impl Binds {
                 Failure::runtime(format_args!("nothing is mounted at {}", bind.target.display()))
             })?;
             let source = match bind.layers.is_empty() {
-                true => Source::Tree(open_source(bind, &mounts[index])?),
+                true => Source::Tree(open_source(bind, &mounts[index], users)?),
                 false => Source::Image,
             };
             Ok((bind.clone(), index, source))
@@ -72,16 +78,21 @@ impl Binds {
         binds.iter().map(open).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Replaces the mounts' sources with ones that `libcontainer` can mount. Returns whether the
-    /// configuration may have changed. Must be called in a private mount namespace.
-    pub(crate) fn stage(&self, config: &mut Spec) -> Result<bool, Failure> {
+    /// Replaces the mounts' sources with ones that `libcontainer` can mount. Must be called in a private mount
+    /// namespace.
+    pub(crate) fn stage(
+        &self,
+        config: &mut Spec,
+        is_rootless: bool,
+        users: Option<&UserNamespace>,
+    ) -> Result<(), Failure> {
         let mut mounts = config.mounts().clone().unwrap_or_default();
         for (bind, index, source) in &self.0 {
             let mount = &mut mounts[*index];
             if let Source::Image = source {
-                mount.set_source(Some(stage_image(bind, *index)?));
+                mount.set_source(Some(stage_image(bind, *index, is_rootless, users)?));
             } else if let (None, Source::Tree(tree)) = (bind.propagation, source) {
-                mount.set_source(Some(stage_tree(tree, &index.to_string())?));
+                mount.set_source(Some(stage_tree_in(Path::new(layout::BINDS), tree)?));
             } else if bind.target == Path::new("/dev") {
                 let options = ["nosuid", "mode=755", "size=65536k"].map(str::to_owned).to_vec();
                 mount
@@ -91,7 +102,7 @@ impl Binds {
             }
         }
         config.set_mounts(Some(mounts));
-        Ok(!self.0.is_empty())
+        Ok(())
     }
 
     /// Returns the mounts that remain to be attached. The mount points in `config` must already be free of
@@ -150,17 +161,32 @@ impl LateBind {
     }
 }
 
-fn open_source(bind: &Bind, mount: &Mount) -> Result<OwnedFd, Failure> {
+fn open_source(bind: &Bind, mount: &Mount, users: Option<&UserNamespace>) -> Result<OwnedFd, Failure> {
     if let Some(namespace) = &bind.namespace {
         return clone_container_tree(namespace, &bind.target);
     }
+    let tree = clone_source(mount, bind.subpath.as_deref())?;
+    if let Some(propagation) = bind.propagation {
+        users.map_or(Ok(()), |users| users.apply_option(mount, &tree))?;
+        for change in mount_changes(propagation, mount.options().as_deref().unwrap_or_default()) {
+            sys::change_mount(tree.as_fd(), change).context(format_args!(
+                "setting the mount options of {}",
+                bind.target.display()
+            ))?;
+        }
+    }
+    Ok(tree)
+}
+
+/// Clones the source of a bind mount, or a part of it.
+pub(crate) fn clone_source(mount: &Mount, subpath: Option<&Path>) -> Result<OwnedFd, Failure> {
     let source = mount.source().clone().unwrap_or_default();
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let mut opened =
         openat(CWD, &source, flags, Mode::empty()).context(format_args!("opening {}", source.display()))?;
-    if let Some(subpath) = &bind.subpath {
+    if let Some(subpath) = subpath {
         opened = open_inside(&opened, subpath).map_err(|errno| {
-            let (subpath, target) = (subpath.display(), bind.target.display());
+            let (subpath, target) = (subpath.display(), mount.destination().display());
             // Docker's clients match these phrases.
             let reason = match errno {
                 rustix::io::Errno::XDEV => "path concatenation escapes the base directory".to_owned(),
@@ -176,16 +202,7 @@ fn open_source(bind: &Bind, mount: &Mount) -> Result<OwnedFd, Failure> {
         true => open_tree(&opened, "", CLONE_MOUNT),
         false => clone_tree(&opened),
     };
-    let tree = tree.context(format_args!("mounting {}", bind.target.display()))?;
-    if let Some(propagation) = bind.propagation {
-        for change in mount_changes(propagation, options) {
-            sys::change_mount(tree.as_fd(), change).context(format_args!(
-                "setting the mount options of {}",
-                bind.target.display()
-            ))?;
-        }
-    }
-    Ok(tree)
+    tree.context(format_args!("mounting {}", mount.destination().display()))
 }
 
 /// Opens a subpath of a volume or image. Symlinks cannot escape `root`.
@@ -231,7 +248,7 @@ fn mount_changes(propagation: Propagation, options: &[String]) -> [MountChange; 
     [recursive, top_level]
 }
 
-fn clone_tree(source: &OwnedFd) -> rustix::io::Result<OwnedFd> {
+pub(crate) fn clone_tree(source: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     open_tree(source, "", CLONE_MOUNT | OpenTreeFlags::AT_RECURSIVE)
 }
 
@@ -249,17 +266,23 @@ fn attach_at(tree: &OwnedFd, path: &Path) -> rustix::io::Result<()> {
 
 /// Mounts an image's layers under the run directory, in our mount namespace only. Returns the path of the
 /// image or of its subpath.
-fn stage_image(bind: &Bind, number: usize) -> Result<PathBuf, Failure> {
+fn stage_image(
+    bind: &Bind,
+    number: usize,
+    is_rootless: bool,
+    users: Option<&UserNamespace>,
+) -> Result<PathBuf, Failure> {
     let action = format!("mounting an image at {}", bind.target.display());
     let cwd = std::env::current_dir().context(&action)?;
-    let root = cwd.join(layout::BINDS).join(number.to_string());
+    let root = cwd.join(layout::BINDS).join(format!("image-{number}"));
     fs::create_dir_all(&root).context(&action)?;
     let layers = Layers {
         lowers: &bind.layers,
         writable: None,
         volatile: false,
+        rootless: is_rootless,
     };
-    layers.mount_at(&format!("the image at {}", bind.target.display()), &root)?;
+    layers.mount_at(&format!("the image at {}", bind.target.display()), &root, users)?;
     let Some(subpath) = &bind.subpath else {
         return Ok(root);
     };
@@ -268,15 +291,16 @@ fn stage_image(bind: &Bind, number: usize) -> Result<PathBuf, Failure> {
         subpath.display(),
         bind.target.display()
     ))?;
-    stage_tree(&clone_tree(&part).context(&action)?, &format!("{number}-part"))
+    stage_tree_in(Path::new(layout::BINDS), &clone_tree(&part).context(&action)?)
 }
 
-/// Attaches `tree` under the run directory, in our mount namespace only, and returns its path.
-fn stage_tree(tree: &OwnedFd, name: &str) -> Result<PathBuf, Failure> {
+/// Attaches `tree` at a new name in `parent`, in our mount namespace only, and returns its absolute path.
+pub(crate) fn stage_tree_in(parent: &Path, tree: &OwnedFd) -> Result<PathBuf, Failure> {
+    static STAGED: AtomicUsize = AtomicUsize::new(0);
     let action = "staging a mount";
-    let cwd = std::env::current_dir().context(action)?;
-    let staged = cwd.join(layout::BINDS).join(name);
-    fs::create_dir_all(cwd.join(layout::BINDS)).context(action)?;
+    fs::create_dir_all(parent).context(action)?;
+    let name = STAGED.fetch_add(1, Ordering::Relaxed).to_string();
+    let staged = std::path::absolute(parent.join(name)).context(action)?;
     let kind = fstat(tree)
         .map(|stat| FileType::from_raw_mode(stat.st_mode))
         .context(action)?;

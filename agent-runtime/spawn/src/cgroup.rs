@@ -12,10 +12,10 @@ use std::io::{self, Write as _};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use libcgroups::common::{CgroupConfig, CgroupManager, ControllerOpt, create_cgroup_manager};
+use libcgroups::common::{CgroupConfig, CgroupManager, ControllerOpt, create_cgroup_manager_with_root};
 use oci_spec::runtime::LinuxResources;
 use rustix::fs::{CWD, Mode, OFlags, openat};
-use shoal_run_dir::request::{Cgroup, Hierarchy};
+use shoal_run_dir::request::{Cgroup, CreateRequest, Hierarchy};
 
 use crate::devices;
 use crate::failure::{Context, Failure};
@@ -64,9 +64,19 @@ fn create_one(cgroup: &Cgroup, hierarchy: &Hierarchy, parent: &Path, dir: &Path)
 
 /// Applies the limits, except those that would hinder creation (PIDs, block I/O and CPU quota). Returns
 /// those, to be applied once the container exists.
-pub(crate) fn apply_limits(cgroup: &Cgroup, mut resources: LinuxResources) -> Result<LateLimits, Failure> {
+pub(crate) fn apply_limits(
+    request: &CreateRequest,
+    mut resources: LinuxResources,
+) -> Result<LateLimits, Failure> {
+    let cgroup = &request.cgroup;
     let late = late_limits(cgroup, &mut resources)?;
-    if cgroup.v2 {
+    let Some(hierarchy) = cgroup.hierarchies.first() else {
+        return Ok(late);
+    };
+    if request.rootless {
+        // Only root can attach a device filter. The container has no more access to devices than the daemon's user.
+        resources.set_devices(None);
+    } else if cgroup.v2 {
         let dir = cgroup.directories().next().unwrap_or_default();
         let rules = resources.devices().as_deref().unwrap_or_default();
         let program = devices::compile(&devices::with_defaults(rules))?;
@@ -83,7 +93,8 @@ pub(crate) fn apply_limits(cgroup: &Cgroup, mut resources: LinuxResources) -> Re
         systemd_cgroup: false,
         container_name: String::new(),
     };
-    let manager = create_cgroup_manager(config).context("opening the cgroup")?;
+    let root = cgroup.v2.then_some(hierarchy.mount_point.as_path());
+    let manager = create_cgroup_manager_with_root(root, config).context("opening the cgroup")?;
     let options = ControllerOpt {
         resources: &resources,
         disable_oom_killer: false,

@@ -30,7 +30,7 @@ const CAPABILITY_BITS: u32 = 64;
 
 /// Applies all settings that do not drop privileges permanently. Returns the program to execute.
 pub(crate) fn prepare(process: &FinalProcess, create_cwd: bool) -> Result<Program, Failure> {
-    chown_stdio(process);
+    chown_stdio(process.uid);
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));
     for limit in &process.rlimits {
         sys::set_rlimit(limit.resource, limit.soft, limit.hard)
@@ -118,7 +118,7 @@ fn confine(process: &FinalProcess, seccomp: Option<&[u8]>, report: &ReportPipe) 
 }
 
 /// Makes the user the owner of the standard streams, so that a non-root program can reopen `/dev/stdout`.
-fn chown_stdio(process: &FinalProcess) {
+pub(crate) fn chown_stdio(uid: u32) {
     let null = rustix::fs::stat("/dev/null").map(|s| s.st_rdev);
     let streams = [
         rustix::stdio::stdin(),
@@ -129,7 +129,7 @@ fn chown_stdio(process: &FinalProcess) {
         let is_null = rustix::fs::fstat(stream).is_ok_and(|s| Ok(s.st_rdev) == null && s.st_rdev != 0);
         if !is_null {
             // As in runc, ignore failures on read-only or foreign file systems.
-            let _best_effort = rustix::fs::fchown(stream, Some(Uid::from_raw(process.uid)), None);
+            let _best_effort = rustix::fs::fchown(stream, Some(Uid::from_raw(uid)), None);
         }
     }
 }

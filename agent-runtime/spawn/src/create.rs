@@ -24,6 +24,7 @@ use crate::mount_points;
 use crate::report::ReportPipe;
 use crate::rootfs;
 use crate::sys;
+use crate::user_namespace::{self, UserNamespace};
 
 /// Maximum size of a seccomp program: 4096 instructions of 8 bytes.
 pub(crate) const MAX_SECCOMP_SIZE: u64 = 4096 * 8;
@@ -40,7 +41,7 @@ pub(crate) fn run(report: &ReportPipe, armed: &ArmedCrashPoint) -> Result<(), Fa
     armed.reached("spawn.create.1-request-read");
     set_oom_score(&process)?;
     cgroup::create(&request.cgroup)?;
-    let late_limits = cgroup::apply_limits(&request.cgroup, resources)?;
+    let late_limits = cgroup::apply_limits(&request, resources)?;
     armed.reached("spawn.create.2-cgroup-made");
     if let Some(directory) = cgroup::open_v2(&request.cgroup)? {
         use std::os::fd::AsFd;
@@ -55,9 +56,25 @@ pub(crate) fn run(report: &ReportPipe, armed: &ArmedCrashPoint) -> Result<(), Fa
         cgroup::join_v1(&request.cgroup)?;
     }
     armed.reached("spawn.create.3-cgroup-joined");
-    let late_binds = mount(&request, &process.cwd)?;
-    let writable = request.writable_cgroups;
-    let cgroups = rootfs::stage_cgroups(&request.cgroup, writable)?.filter(|_| request.mount_cgroups);
+    let path = Path::new(layout::BUNDLE).join(layout::CONFIG);
+    let stored: Spec = read_json(&path)?;
+    let mut config = stored.clone();
+    let users = process
+        .id_range
+        .map(|range| UserNamespace::open(range, &mut config))
+        .transpose()?;
+    let late_binds = mount(&request, &process.cwd, &mut config, users.as_ref())?;
+    let cgroups = rootfs::stage_cgroups(&request)?.filter(|_| request.mount_cgroups);
+    if let Some(users) = &users {
+        users.expose_mounts(&mut config)?;
+        user_namespace::prepare_entry(&process)?;
+        // Changing credentials has cleared the parent-death signal.
+        report.tie_to_shim()?;
+    }
+    if config != stored {
+        let text = serde_json::to_vec(&config).context("writing the container's configuration")?;
+        fs::write(&path, text).context("writing the container's configuration")?;
+    }
     armed.reached("spawn.create.4-rootfs-mounted");
     let init_executor = InitExecutor {
         process: Rc::new(process),
@@ -78,18 +95,23 @@ pub(crate) fn run(report: &ReportPipe, armed: &ArmedCrashPoint) -> Result<(), Fa
 }
 
 /// Mounts the root file system and adapts the OCI configuration to its symlinks and to the staged mounts.
-fn mount(request: &CreateRequest, cwd: &str) -> Result<Vec<LateBind>, Failure> {
-    let path = Path::new(layout::BUNDLE).join(layout::CONFIG);
-    let mut config: Spec = read_json(&path)?;
-    let binds = Binds::open(&request.binds, &config)?;
-    rootfs::mount_root(request, cwd)?;
-    let staged = binds.stage(&mut config)?;
-    let followed = mount_points::resolve_destinations(&mut config)?;
-    if staged || followed {
-        let text = serde_json::to_vec(&config).context("writing the container's configuration")?;
-        fs::write(&path, text).context("writing the container's configuration")?;
+fn mount(
+    request: &CreateRequest,
+    cwd: &str,
+    config: &mut Spec,
+    users: Option<&UserNamespace>,
+) -> Result<Vec<LateBind>, Failure> {
+    let binds = Binds::open(&request.binds, config, users)?;
+    let mut mount_all = || {
+        rootfs::mount_root(request, cwd, users)?;
+        binds.stage(config, request.rootless, users)?;
+        mount_points::resolve_destinations(config)
+    };
+    match users {
+        Some(users) => users.as_root(mount_all)?,
+        None => mount_all()?,
     }
-    Ok(binds.into_late_binds(&config))
+    Ok(binds.into_late_binds(config))
 }
 
 fn build(request: &CreateRequest, init_executor: InitExecutor) -> Result<u32, Failure> {
@@ -140,7 +162,13 @@ pub(crate) fn read_seccomp(process: &FinalProcess) -> Result<Option<Vec<u8>>, Fa
 /// Sets `oom_score_adj`, which child processes inherit. Without `CAP_SYS_RESOURCE` it can only be raised.
 pub(crate) fn set_oom_score(process: &FinalProcess) -> Result<(), Failure> {
     let value = process.oom_score_adj.to_string();
-    fs::write("/proc/self/oom_score_adj", &value).context(format_args!("setting oom_score_adj to {value}"))
+    match fs::write("/proc/self/oom_score_adj", &value) {
+        // The default is no request, so the higher score of a rootless daemon's session will do.
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied && process.oom_score_adj == 0 => {
+            Ok(())
+        }
+        result => result.context(format_args!("setting oom_score_adj to {value}")),
+    }
 }
 
 pub(crate) fn check_version(version: u32) -> Result<(), Failure> {

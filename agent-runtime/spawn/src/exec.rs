@@ -21,7 +21,7 @@ use crate::create::{check_version, read_seccomp, set_oom_score};
 use crate::failure::{Context, Failure};
 use crate::report::ReportPipe;
 use crate::sys;
-use crate::terminal;
+use crate::{terminal, user_namespace};
 
 /// Maximum request size. The kernel limits arguments and environment to a quarter of the stack limit (2 MiB),
 /// and JSON at most doubles that.
@@ -43,6 +43,7 @@ pub(crate) fn run(report: &ReportPipe, armed: &ArmedCrashPoint) -> Result<(), Fa
     if cgroup_dir.is_none() {
         cgroup::join_v1(&request.cgroup)?;
     }
+    user_namespace::prepare_entry(&request.process)?;
     enter_namespaces(&container)?;
     armed.reached("spawn.exec.2-joined");
     let (release_rx, release_tx) = pipe_with(PipeFlags::CLOEXEC).context("making a pipe")?;
@@ -83,6 +84,7 @@ fn run_child(
         return Failure::runtime("shoal-spawn exited before reporting the process");
     }
     let prepared = enter_cgroup_namespace(container)
+        .and_then(|()| user_namespace::enter(&request.process, container.as_fd()))
         .and_then(|()| rustix::process::setsid().context("making a session"))
         .and_then(|_session| terminal::connect(request, console))
         .and_then(|()| confine::prepare(&request.process, false));
@@ -92,7 +94,7 @@ fn run_child(
     }
 }
 
-/// Enters the namespaces of the container's init process, except the cgroup namespace. The PID namespace
+/// Enters the namespaces of the container's init process, except the cgroup and user namespaces. The PID namespace
 /// applies only to children.
 fn enter_namespaces(container: &OwnedFd) -> Result<(), Failure> {
     let namespaces = ThreadNameSpaceType::MOUNT

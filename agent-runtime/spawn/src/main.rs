@@ -25,6 +25,7 @@ mod report;
 mod rootfs;
 mod sys;
 mod terminal;
+mod user_namespace;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -28,10 +28,9 @@ pub(crate) struct MountTree {
     mounted: Vec<(PathBuf, Option<OwnedFd>)>,
 }
 
-/// Resolves the symlinks in every mount destination of `config`. Returns whether `config` changed.
-pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<bool, Failure> {
+/// Resolves the symlinks in every mount destination of `config`.
+pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<(), Failure> {
     let mut tree = MountTree::from_rootfs()?;
-    let mut changed = false;
     let mut read_only = Vec::new();
     for mount in config.mounts_mut().iter_mut().flatten() {
         let destination = mount.destination().clone();
@@ -48,7 +47,7 @@ pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<bool, Failure> {
         if covered.is_none() && inherits_mode(mount) {
             tree.create_tmpfs_mount_point(&target);
         }
-        changed |= inherit_tmpfs_mode(mount, covered);
+        inherit_tmpfs_mode(mount, covered);
         let is_bind = mount.typ().as_deref() == Some("bind");
         let source = mount.source().as_ref().filter(|_| is_bind);
         tree.mounted.push((
@@ -56,24 +55,19 @@ pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<bool, Failure> {
             // `None` for a bind-mounted file, which has no children.
             source.and_then(|source| open_path(source).ok()),
         ));
-        if target != destination {
-            mount.set_destination(target);
-            changed = true;
-        }
+        mount.set_destination(target);
     }
-    Ok(changed)
+    Ok(())
 }
 
-/// Gives a tmpfs the mode of the directory that it covers, unless a mode is specified, as runc does. Returns
-/// whether `mount` changed.
-fn inherit_tmpfs_mode(mount: &mut Mount, covered: Option<u32>) -> bool {
+/// Gives a tmpfs the mode of the directory that it covers, unless a mode is specified, as runc does.
+fn inherit_tmpfs_mode(mount: &mut Mount, covered: Option<u32>) {
     let Some(mode) = covered.filter(|_| inherits_mode(mount)) else {
-        return false;
+        return;
     };
     let mut options = mount.options().clone().unwrap_or_default();
     options.push(format!("mode={mode:o}"));
     mount.set_options(Some(options));
-    true
 }
 
 fn inherits_mode(mount: &Mount) -> bool {

@@ -21,14 +21,19 @@ use crate::covered;
 use crate::failure::{Context, Failure};
 use crate::mount_points::MountTree;
 use crate::sys;
+use crate::user_namespace::UserNamespace;
 
-const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+pub(crate) const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// The kernel's limit on overlay layers. The legacy mount API is further limited to one page of options.
 const MAX_LOWERS: usize = 500;
 
 /// Creates a private mount namespace and mounts the root file system at `rootfs` in the run directory.
-pub(crate) fn mount_root(request: &CreateRequest, cwd: &str) -> Result<(), Failure> {
+pub(crate) fn mount_root(
+    request: &CreateRequest,
+    cwd: &str,
+    users: Option<&UserNamespace>,
+) -> Result<(), Failure> {
     sys::unshare_mounts().context("making a mount namespace")?;
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
         .context("detaching from host mounts")?;
@@ -37,8 +42,9 @@ pub(crate) fn mount_root(request: &CreateRequest, cwd: &str) -> Result<(), Failu
         lowers: &request.lowers,
         writable: Some((&request.upper, &request.work)),
         volatile: !request.durable,
+        rootless: request.rootless,
     };
-    layers.mount_at("the root file system", Path::new(layout::ROOTFS))?;
+    layers.mount_at("the root file system", Path::new(layout::ROOTFS), users)?;
     reject_symlinked_system_dirs()?;
     if request.marker_files {
         create_marker_files()?;
@@ -87,11 +93,39 @@ pub(crate) struct Layers<'a> {
     /// Whether to skip syncs. This avoids syncing the whole disk on unmount for files that are deleted
     /// anyway.
     pub(crate) volatile: bool,
+    /// Whether overlayfs keeps its records in `user.*` attributes.
+    pub(crate) rootless: bool,
 }
 
 impl Layers<'_> {
     /// Mounts the layers at `target`. `description` names the mount in error messages.
-    pub(crate) fn mount_at(&self, description: &str, target: &Path) -> Result<(), Failure> {
+    pub(crate) fn mount_at(
+        &self,
+        description: &str,
+        target: &Path,
+        users: Option<&UserNamespace>,
+    ) -> Result<(), Failure> {
+        let Some(users) = users else {
+            return self.mount_unchanged(description, target);
+        };
+        // An overlay cannot be idmapped, but its layers can. The upper and work directories must share one mount.
+        let lowers: Result<Vec<_>, _> = self.lowers.iter().map(|lower| users.stage_layer(lower)).collect();
+        let stage_writable = |(upper, work): (&Path, &Path)| {
+            let staged = users.stage_layer(upper.parent().unwrap_or(upper))?;
+            Ok([upper, work].map(|path| staged.join(path.file_name().unwrap_or_default())))
+        };
+        let writable = self.writable.map(stage_writable).transpose()?;
+        let mapped = Layers {
+            lowers: &lowers?,
+            writable: writable
+                .as_ref()
+                .map(|[upper, work]| (upper.as_path(), work.as_path())),
+            ..*self
+        };
+        mapped.mount_unchanged(description, target)
+    }
+
+    fn mount_unchanged(&self, description: &str, target: &Path) -> Result<(), Failure> {
         if self.lowers.is_empty() || self.lowers.len() > MAX_LOWERS {
             return Err(Failure::runtime(format_args!(
                 "{description} has {} layers: overlayfs takes 1 to {MAX_LOWERS}",
@@ -140,10 +174,16 @@ impl Layers<'_> {
         self.finish(&overlay)
     }
 
+    fn flags(&self) -> impl Iterator<Item = &'static str> {
+        let flags = [(self.volatile, "volatile"), (self.rootless, "userxattr")];
+        flags
+            .into_iter()
+            .filter_map(|(is_set, flag)| is_set.then_some(flag))
+    }
+
     fn finish(&self, overlay: &OwnedFd) -> Result<OwnedFd, Errno> {
-        if self.volatile {
-            fsconfig_set_flag(overlay, "volatile")?;
-        }
+        self.flags()
+            .try_for_each(|flag| fsconfig_set_flag(overlay, flag))?;
         fsconfig_create(overlay)?;
         fsmount(overlay, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())
     }
@@ -169,9 +209,7 @@ impl Layers<'_> {
                 work.context("opening the upper layer")?
             );
         }
-        if self.volatile {
-            options += ",volatile";
-        }
+        options.extend(self.flags().flat_map(|flag| [",", flag]));
         let options = std::ffi::CString::new(options).context("building the overlay options")?;
         mount(
             "overlay",
@@ -219,9 +257,17 @@ fn make_directory_in_root(path: &Path) -> Result<(), Failure> {
 
 /// Hides the host's cgroup hierarchies from `libcontainer`, whose way of joining them is slow.
 ///
-/// On v1, returns a detached mount of the container's cgroup directories, for [`attach_cgroups`]. `writable`
-/// may be set only for a privileged container, since root in the container could then raise its own limits.
-pub(crate) fn stage_cgroups(cgroup: &Cgroup, writable: bool) -> Result<Option<OwnedFd>, Failure> {
+/// On v1, returns a detached mount of the container's cgroup directories, for [`attach_cgroups`]. They
+/// may be writable only for a privileged container, since root in the container could then raise its own limits.
+pub(crate) fn stage_cgroups(request: &CreateRequest) -> Result<Option<OwnedFd>, Failure> {
+    let (cgroup, writable) = (&request.cgroup, request.writable_cgroups);
+    if request.rootless {
+        // A user namespace cannot unmount the host's mounts. There, `libcontainer` leaves a read-only hierarchy alone.
+        sys::unshare_cgroups().context("hiding the cgroup mounts")?;
+        mount("cgroup2", CGROUP_ROOT, "cgroup2", MountFlags::RDONLY, None)
+            .context("hiding the cgroup mounts")?;
+        return Ok(None);
+    }
     let tree = if cgroup.v2 {
         None
     } else {

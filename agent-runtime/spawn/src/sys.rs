@@ -12,11 +12,12 @@ mod network;
 mod process;
 
 pub(crate) use bpf::attach_device_program;
-pub(crate) use mount::{MountChange, change_mount};
+pub(crate) use mount::{MountChange, change_mount, idmap_mount};
 pub(crate) use network::bring_up_loopback;
 pub(crate) use process::{
-    CLONE_PARENT, Program, block_signals, clone_process, close_from_except, close_on_exec_from, exit, fork,
-    kill, load_seccomp, next_signal, reset_signals, set_command_line, set_rlimit, unshare_mounts,
+    CLONE_NEWUSER, CLONE_PARENT, Program, block_signals, clone_process, close_from_except,
+    close_on_exec_from, exit, fork, kill, load_seccomp, next_signal, raise_hard_limit, reset_signals,
+    set_command_line, set_file_owner, set_rlimit, unshare_cgroups, unshare_mounts,
 };
 
 use std::os::fd::{FromRawFd, OwnedFd};

@@ -174,6 +174,10 @@ pub struct ContainerSpec {
     /// Whether to create a cgroup namespace. As in Docker, the default is to do so only with cgroup v2.
     #[serde(default)]
     pub private_cgroup_namespace: Option<bool>,
+    /// Whether root in the container is an unprivileged user of the host. The container gets its own user namespace,
+    /// or that of the container whose other namespaces it shares. A rootless daemon's containers need no further one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub user_namespace: bool,
     /// Whether to omit `/dev/shm`.
     #[serde(default)]
     pub without_shm: bool,
@@ -283,6 +287,7 @@ impl ContainerSpec {
             annotations: BTreeMap::new(),
             host_uts: false,
             private_cgroup_namespace: None,
+            user_namespace: false,
             without_shm: false,
             masked_paths: None,
             read_only_paths: None,

@@ -146,8 +146,12 @@ impl Differ<'_> {
     fn record_opaque_deletions(&mut self, directory: &OwnedFd, path: &Path) -> Result<(), FilesError> {
         let proc_path = format!("/proc/self/fd/{}/.", directory.as_fd().as_raw_fd());
         let mut value = [0; 1];
-        let is_opaque =
-            lgetxattr(proc_path, "trusted.overlay.opaque", &mut value[..]).is_ok_and(|_| value == *b"y");
+        let is_opaque = lgetxattr(
+            proc_path,
+            shoal_images::rootless::overlay_xattrs().opaque,
+            &mut value[..],
+        )
+        .is_ok_and(|_| value == *b"y");
         if !is_opaque {
             return Ok(());
         }

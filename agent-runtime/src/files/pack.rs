@@ -22,6 +22,7 @@ use rustix::io::Errno;
 use shoal_images::content::disk::DiskResult;
 use shoal_images::content::tree::{list_names, open_subdir};
 use shoal_images::unpack::is_volume_xattr;
+use shoal_run_dir::id_range::IdRange;
 use tar::{Builder, EntryType, Header};
 
 use super::FilesError;
@@ -51,8 +52,15 @@ const VIRTUAL_FS_MAGICS: [FsWord; 10] = [
 ];
 
 /// Packs `source` recursively. Its entry is called `name`, which also prefixes the entries below it.
-pub(crate) fn pack(source: &ResolvedPath, name: &str, writer: impl Write) -> Result<(), FilesError> {
+/// With `id_range`, the entries have the owners that this user namespace sees.
+pub(crate) fn pack(
+    source: &ResolvedPath,
+    name: &str,
+    id_range: Option<IdRange>,
+    writer: impl Write,
+) -> Result<(), FilesError> {
     let mut packer = Packer::new(writer, Some(name));
+    packer.id_range = id_range;
     if is_virtual_fs(&source.directory)? {
         let path = Path::new("/").join(name);
         return Err(FilesError::VirtualFs { path });
@@ -84,6 +92,7 @@ struct Packer<'a, W: Write> {
     /// First entry name of each hard-linked file, by device and inode.
     links: HashMap<(u64, u64), Vec<u8>>,
     volume: Option<volume::VolumePass<'a>>,
+    id_range: Option<IdRange>,
 }
 
 impl<'a, W: Write> Packer<'a, W> {
@@ -93,6 +102,7 @@ impl<'a, W: Write> Packer<'a, W> {
             prefix: prefix.map(|prefix| prefix.trim_end_matches('/')),
             links: HashMap::new(),
             volume: None,
+            id_range: None,
         }
     }
 
@@ -173,7 +183,7 @@ impl<'a, W: Write> Packer<'a, W> {
         stat: &Stat,
     ) -> Result<bool, FilesError> {
         let entry_name = self.entry_name(path);
-        let mut header = header(stat);
+        let mut header = header(stat, self.id_range);
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
                 header.set_entry_type(EntryType::Directory);
@@ -221,7 +231,7 @@ impl<'a, W: Write> Packer<'a, W> {
         if listed_stat.st_nlink > 1 {
             let inode = (listed_stat.st_dev, listed_stat.st_ino);
             if let Some(first) = self.links.get(&inode).cloned() {
-                let mut header = header(listed_stat);
+                let mut header = header(listed_stat, self.id_range);
                 header.set_entry_type(EntryType::Link);
                 return self.append(&mut header, &entry_name, &first, io::empty());
             }
@@ -236,7 +246,7 @@ impl<'a, W: Write> Packer<'a, W> {
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return Ok(());
         }
-        let mut header = header(&stat);
+        let mut header = header(&stat, self.id_range);
         header.set_entry_type(EntryType::Regular);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         header.set_size(size);
@@ -410,11 +420,12 @@ fn read_xattr(path: &Path, name: &CString) -> Result<Option<Vec<u8>>, Errno> {
     }
 }
 
-fn header(stat: &Stat) -> Header {
+fn header(stat: &Stat, id_range: Option<IdRange>) -> Header {
+    let owner = |id: u32| u64::from(id_range.map_or(id, |range| range.container_id(id)));
     let mut header = Header::new_gnu();
     header.set_mode(stat.st_mode & 0o7777);
-    header.set_uid(stat.st_uid.into());
-    header.set_gid(stat.st_gid.into());
+    header.set_uid(owner(stat.st_uid));
+    header.set_gid(owner(stat.st_gid));
     header.set_size(0);
     header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
     header
@@ -447,7 +458,7 @@ mod tests {
         let path = ContainerPath::parse(path).unwrap();
         let mut archive = Vec::new();
         let name = name.map_or_else(|| path.name(), str::to_owned);
-        pack(&path.locate(root).unwrap(), &name, &mut archive).unwrap();
+        pack(&path.locate(root).unwrap(), &name, None, &mut archive).unwrap();
         list_entries(&archive)
     }
 
@@ -491,7 +502,7 @@ mod tests {
     fn virtual_file_systems_are_rejected_or_skipped() {
         let root = open_directory(rustix::fs::CWD, "/").unwrap();
         let path = ContainerPath::parse("/proc/self/status").unwrap();
-        let result = pack(&path.locate(&root).unwrap(), "status", io::sink());
+        let result = pack(&path.locate(&root).unwrap(), "status", None, io::sink());
         assert!(matches!(result, Err(FilesError::VirtualFs { .. })));
         assert_eq!(pack_and_list(&root, "/proc", None), ["proc/ 0"]);
     }

@@ -146,12 +146,15 @@ pub(super) fn device_nodes(inputs: &Inputs<'_>) -> Option<Vec<oci::LinuxDevice>>
             .set_gid(Some(device.gid));
         file
     };
-    let in_dev = inputs
-        .devices
-        .iter()
-        .filter(|device| device.path.starts_with("/dev"));
+    let in_dev = inputs.devices.iter().filter(|device| gets_node(inputs, device));
     let files: Vec<_> = in_dev.map(file).collect();
     (!files.is_empty()).then_some(files)
+}
+
+/// Returns whether `libcontainer` can create a node for the device. It cannot outside `/dev` or in a user namespace, where the
+/// host's node is mounted instead.
+pub(super) fn gets_node(inputs: &Inputs<'_>, device: &HostDevice) -> bool {
+    device.path.starts_with("/dev") && !inputs.is_unprivileged()
 }
 
 /// Returns the device cgroup rules: deny-all plus exceptions, or allow-all for a privileged container.

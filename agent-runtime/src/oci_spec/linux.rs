@@ -103,6 +103,9 @@ fn namespaces(inputs: &Inputs<'_>) -> Vec<oci::LinuxNamespace> {
     if inputs.spec.private_cgroup_namespace.unwrap_or(is_v2) {
         types.push(Type::Cgroup);
     }
+    if inputs.paths.user_namespace.is_some() {
+        types.push(Type::User);
+    }
     types
         .into_iter()
         .map(|kind| {
@@ -111,7 +114,8 @@ fn namespaces(inputs: &Inputs<'_>) -> Vec<oci::LinuxNamespace> {
                 Type::Network => inputs.paths.network_namespace.clone(),
                 Type::Pid => inputs.paths.pid_namespace.clone(),
                 Type::Ipc => inputs.paths.ipc_namespace.clone(),
-                Type::Mount | Type::Uts | Type::User | Type::Cgroup | Type::Time => None,
+                Type::User => inputs.paths.user_namespace.clone().and_then(|it| it.joined),
+                Type::Mount | Type::Uts | Type::Cgroup | Type::Time => None,
             };
             namespace.set_typ(kind).set_path(joined);
             namespace
@@ -126,7 +130,13 @@ fn sysctls(inputs: &Inputs<'_>) -> Result<HashMap<String, String>, SpecError> {
     if own_network && inputs.paths.network_namespace.is_none() {
         // In a private network namespace, low ports and ping can be allowed without capabilities.
         merged.insert("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned());
-        merged.insert("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned());
+        // The kernel rejects groups that the user namespace does not map.
+        let groups = if inputs.is_unprivileged() {
+            "0 65535"
+        } else {
+            "0 2147483647"
+        };
+        merged.insert("net.ipv4.ping_group_range".to_owned(), groups.to_owned());
     }
     for (name, value) in &inputs.spec.sysctls {
         check_sysctl(name, value, inputs.spec)?;

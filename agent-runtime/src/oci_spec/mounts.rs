@@ -7,7 +7,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use oci_spec::runtime as oci;
-use shoal_run_dir::request::{Bind, Propagation};
+use shoal_run_dir::request::{Bind, IDMAP, Propagation};
 
 use super::{Inputs, SpecError};
 use crate::container::mount::{Mount, MountKind};
@@ -107,7 +107,7 @@ pub(super) fn build_mounts(inputs: &Inputs<'_>) -> Result<(Vec<oci::Mount>, Vec<
         binds.extend(extra_bind(inputs, mount, &target));
         requested.push((target.clone(), user_mount(inputs, &field, mount, target)?));
     }
-    requested.extend(devices_outside_dev(inputs));
+    requested.extend(mounted_devices(inputs));
     let targets: Vec<PathBuf> = requested.iter().map(|(target, _)| target.clone()).collect();
     let covered = |path: &Path| targets.iter().any(|target| path == target);
     let has_custom_dev = covered(Path::new("/dev"));
@@ -141,11 +141,11 @@ pub(super) fn build_mounts(inputs: &Inputs<'_>) -> Result<(Vec<oci::Mount>, Vec<
     Ok((result, binds))
 }
 
-/// Returns bind mounts for devices outside `/dev`, where `libcontainer` cannot create nodes.
-fn devices_outside_dev(inputs: &Inputs<'_>) -> Vec<(PathBuf, oci::Mount)> {
+/// Returns bind mounts for the devices that get no node of their own.
+fn mounted_devices(inputs: &Inputs<'_>) -> Vec<(PathBuf, oci::Mount)> {
     let devices = inputs.devices.iter();
-    let outside_dev = devices.filter(|device| !device.path.starts_with("/dev"));
-    let mounts = outside_dev.map(|device| {
+    let without_node = devices.filter(|device| !super::devices::gets_node(inputs, device));
+    let mounts = without_node.map(|device| {
         let source = device.host_path.clone();
         let mount = oci_mount(device.path.clone(), "bind", source, vec!["rbind".to_owned()]);
         (device.path.clone(), mount)
@@ -333,11 +333,17 @@ fn network_mounts(inputs: &Inputs<'_>) -> [oci::Mount; 3] {
     ]
     .map(|(target, source)| {
         let mut options = vec!["rbind".to_owned()];
+        options.extend(idmap(inputs));
         if inputs.spec.read_only_root {
             options.push("rro".to_owned());
         }
         oci_mount(target.into(), "bind", source.clone(), options)
     })
+}
+
+/// Returns the option that keeps the owners of a mount's files, if the container has a user namespace.
+fn idmap(inputs: &Inputs<'_>) -> Option<String> {
+    inputs.paths.user_namespace.as_ref().map(|_| IDMAP.to_owned())
 }
 
 fn user_mount(
@@ -359,7 +365,7 @@ fn user_mount(
                 target,
                 "bind",
                 source.into(),
-                bind_options(field, requested)?,
+                bind_options(inputs, field, requested)?,
             ))
         }
         MountKind::Volume => {
@@ -373,7 +379,7 @@ fn user_mount(
                 target,
                 "bind",
                 source.clone(),
-                bind_options(field, requested)?,
+                bind_options(inputs, field, requested)?,
             ))
         }
         MountKind::Image => image_mount(inputs, field, requested, target),
@@ -406,17 +412,17 @@ fn image_mount(
         target,
         "bind",
         topmost.clone(),
-        bind_options(field, requested)?,
+        bind_options(inputs, field, requested)?,
     ))
 }
 
 /// Builds the options of a bind mount. `rro` makes submounts read-only too, as Docker does since version 25.
-fn bind_options(field: &str, requested: &Mount) -> Result<Vec<String>, SpecError> {
+fn bind_options(inputs: &Inputs<'_>, field: &str, requested: &Mount) -> Result<Vec<String>, SpecError> {
     let is_known = |option: &str| match requested.kind {
         MountKind::Volume => option.starts_with(SUBPATH),
         MountKind::Image => option.starts_with(IMAGE_SUBPATH),
         MountKind::Bind | MountKind::Tmpfs => {
-            [NO_SUBMOUNTS, WRITABLE_SUBMOUNTS].contains(&option)
+            [NO_SUBMOUNTS, WRITABLE_SUBMOUNTS, IDMAP].contains(&option)
                 || PROPAGATIONS.iter().any(|(word, _)| *word == option)
         }
     };
@@ -427,6 +433,7 @@ fn bind_options(field: &str, requested: &Mount) -> Result<Vec<String>, SpecError
     let has = |word: &str| requested.options.iter().any(|option| option == word);
     let mut options = vec![if has(NO_SUBMOUNTS) { "bind" } else { "rbind" }.to_owned()];
     options.append(&mut flags);
+    options.extend(idmap(inputs).filter(|_| requested.kind == MountKind::Volume || has(IDMAP)));
     if read_only {
         options.push(if has(WRITABLE_SUBMOUNTS) { "ro" } else { "rro" }.to_owned());
     }

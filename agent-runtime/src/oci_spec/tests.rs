@@ -62,12 +62,14 @@ impl Fixture {
                     }],
                 },
                 apparmor: false,
+                rootless: false,
             },
             kernel: KernelFacts {
                 capabilities: CapabilitySet::from_bits(0x1ff_feff_ffff),
                 swap_limit: true,
             },
             places: SpecPaths {
+                user_namespace: None,
                 root: "/run/c/rootfs".into(),
                 cgroup: format!("/shoal-01234567/{ID}").into(),
                 hostname: "/run/c/hostname".into(),

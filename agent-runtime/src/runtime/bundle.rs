@@ -13,13 +13,14 @@ use serde::Serialize;
 use shoal_images::image::ImageConfig;
 use shoal_images::snapshot::Rootfs;
 use shoal_run_dir::conf::ShimConf;
+use shoal_run_dir::id_range::IdRange;
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::process::FinalProcess;
 use shoal_run_dir::request::{Bind, Cgroup, CreateRequest};
 
 use crate::caps::CapabilitySet;
 use crate::container::spec::{ContainerSpec, Network};
-use crate::oci_spec::{self, BuiltSpec, HostDevice, HostFiles, Inputs, SpecPaths};
+use crate::oci_spec::{self, BuiltSpec, HostDevice, HostFiles, Inputs, SpecPaths, UserNamespace};
 use crate::seccomp::SeccompProfile;
 use crate::user::{self, Accounts};
 
@@ -42,6 +43,7 @@ pub(super) struct BundleInputs<'a> {
     pub(super) volumes: BTreeMap<String, PathBuf>,
     /// The AppArmor profile for the container's processes.
     pub(super) apparmor: Option<String>,
+    pub(super) id_range: Option<IdRange>,
 }
 
 /// Creates the run directory with the spec and empty subdirectories. From here on, a crash leaves a directory
@@ -168,6 +170,7 @@ fn build(bundle: &BundleInputs<'_>, directory: &RunDir, group: &Cgroup) -> Resul
         pid_namespace: sharing::namespace(bundle.inner, ("pid_of", spec.pid_of.as_ref()), "pid")?,
         ipc_namespace: sharing::namespace(bundle.inner, ("ipc_of", spec.ipc_of.as_ref()), "ipc")?,
         shm_namespace: sharing::namespace(bundle.inner, ("ipc_of", spec.ipc_of.as_ref()), "mnt")?,
+        user_namespace: user_namespace(bundle)?,
         volumes: bundle.volumes.clone(),
         images: mounted_images(bundle.rootfs),
         block_devices: oci_spec::block_devices(spec).map_err(CreateError::from_spec)?,
@@ -187,6 +190,14 @@ fn build(bundle: &BundleInputs<'_>, directory: &RunDir, group: &Cgroup) -> Resul
     let mut built = oci_spec::build(&inputs).map_err(CreateError::from_spec)?;
     built.config.set_hooks(bundle.hooks.clone());
     Ok(built)
+}
+
+fn user_namespace(bundle: &BundleInputs<'_>) -> Result<Option<UserNamespace>, CreateError> {
+    let with_range = |range| {
+        let joined = bundle.inner.joined_user_namespace(bundle.spec)?;
+        Ok(UserNamespace { range, joined })
+    };
+    bundle.id_range.map(with_range).transpose()
 }
 
 fn mounted_images(rootfs: &Rootfs) -> BTreeMap<String, Vec<PathBuf>> {
@@ -236,6 +247,7 @@ fn write_spawn_files(
         binds,
         terminal: bundle.spec.tty,
         marker_files: bundle.spec.marker_files,
+        rootless: bundle.inner.facts.rootless,
     };
     write_json(&directory.join(layout::BUNDLE).join(layout::CONFIG), &config)?;
     write_json(&directory.join(layout::CREATE), &request)
@@ -273,7 +285,7 @@ pub(super) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> io::Resu
     Ok(serde_json::from_slice(&fs::read(path)?)?)
 }
 
-fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+pub(super) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
     fs::write(path, serde_json::to_vec(value)?)
 }
 

@@ -21,7 +21,7 @@ use crate::host::{CgroupHierarchy, CgroupLayout, CgroupVersion};
 
 /// How long to wait for processes to exit after SIGKILL. That takes milliseconds, unless they are blocked on
 /// a disk or a network file system.
-const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long removing a cgroup is retried. It stays busy for a moment after its last process exits.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);

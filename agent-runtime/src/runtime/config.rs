@@ -31,6 +31,8 @@ pub struct RuntimeConfig {
     /// Whether to remount cgroup2 with `favordynmods`, which makes cgroup migrations cheaper for the whole
     /// machine.
     pub favordynmods: bool,
+    /// The v2 cgroup in which a rootless daemon may create those of its containers.
+    pub delegated_cgroup: Option<PathBuf>,
     /// Bytes of memory that containers must leave to the host. Zero reserves nothing, and `None` a share of the
     /// host's memory.
     pub reserved_memory: Option<u64>,

@@ -149,6 +149,13 @@ impl Runtime {
         self.inner.crash_point("shoald.create.2-snapshot-prepared");
         bundle::create_run_dir(directory, &spec)?;
         self.inner.crash_point("shoald.create.3-directory-made");
+        let id_range = self.inner.claim_id_range(&spec)?;
+        let shifted = payloads
+            .zip(id_range)
+            .map(|(files, range)| files.shifted(range))
+            .transpose();
+        let shifted = shifted.map_err(io_error(&spec, "giving it its secrets and configs"))?;
+        let payloads = shifted.as_ref().or(payloads);
         // The stored spec lacks these variables, so that `commit` does not put them into an image.
         let mut spec = spec;
         spec.env.extend(variables.into_iter().flatten());
@@ -265,6 +272,7 @@ impl Runtime {
                 rootfs: &rootfs,
                 volumes,
                 apparmor,
+                id_range: super::id_ranges::recorded(&directory),
             };
             bundle::write_files(&inputs, &directory)?;
             Ok(rootfs)

@@ -16,6 +16,7 @@ use shoal_images::content::tree::open_directory;
 use shoal_images::image::blocking;
 use shoal_images::snapshot::{ContainerLayers, Rootfs, view};
 use shoal_images::unpack::{UnpackLimits, UnpackTarget, unpack_over};
+use shoal_run_dir::id_range::IdRange;
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::process::FinalProcess;
 use tokio::io::AsyncRead;
@@ -29,12 +30,13 @@ use crate::container::id::ContainerId;
 use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 use crate::files::changes::{Change, list_changes};
+use crate::files::mapped_root::as_mapped_root;
 use crate::files::mounts::with_mounts;
 use crate::files::pack::{pack, pack_contents};
 use crate::files::path::ContainerPath;
 use crate::files::{FilesError, PathStat};
 
-use super::{Runtime, bundle, exec, volumes};
+use super::{Runtime, bundle, exec, id_ranges, volumes};
 
 /// Size of one chunk of an archive stream.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -81,6 +83,8 @@ pub struct PutFiles {
 /// An open container root, with the layer that backs it if the container has exited.
 struct Root {
     directory: OwnedFd,
+    /// The user namespace of a running container, whose mounts show the host's IDs.
+    id_range: Option<IdRange>,
     // The layer's lock prevents a second mount of the same files.
     layer: Option<Rootfs>,
     // A plugin stops serving a volume once it is unmounted, even if it is still open.
@@ -123,8 +127,8 @@ impl Runtime {
             },
         };
         let stream = spawn_stream(stall, move |to| {
-            let _held = root;
-            pack(&resolved, &name, to)
+            let held = root;
+            pack(&resolved, &name, held.id_range, to)
         });
         Ok((stat, stream))
     }
@@ -149,11 +153,13 @@ impl Runtime {
             let over = UnpackTarget {
                 base: path.normalized,
                 owner,
+                id_offset: root.id_range.map_or(0, |range| range.first),
                 keep_kinds: put.keep_kinds,
             };
             let top = root.directory.try_clone().on("open", Path::new("/"))?;
             let limits = UnpackLimits::default();
-            match unpack_over(archive, (top, &target.directory), &over, limits)? {
+            let unpack = || unpack_over(archive, (top, &target.directory), &over, limits);
+            match as_mapped_root(root.id_range, unpack).on("write to", &over.base)?? {
                 true => Ok(()),
                 false => Err(FilesError::Truncated),
             }
@@ -203,6 +209,7 @@ impl Runtime {
         if let Some(directory) = running {
             return Ok(Root {
                 directory,
+                id_range: id_ranges::recorded(&self.inner.run_dir(id)),
                 layer: None,
                 _holds: Vec::new(),
             });
@@ -221,6 +228,7 @@ impl Runtime {
                 let overlay = view::mount_overlay(&layer.lowers, above, false)?;
                 Ok(Root {
                     directory: with_mounts(overlay, &layer.work, mounts)?,
+                    id_range: None,
                     layer: Some(layer),
                     _holds: holds,
                 })

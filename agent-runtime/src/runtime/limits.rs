@@ -203,6 +203,7 @@ mod tests {
                 }],
             },
             apparmor: false,
+            rootless: false,
         };
         let kernel = KernelFacts {
             capabilities: CapabilitySet::default(),

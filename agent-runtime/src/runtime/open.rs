@@ -29,7 +29,7 @@ use super::{Inner, Runtime, cgroup, plugin_mounts, plugins, volumes};
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The daemon is not running as root.
-    #[error("containers need root: run the daemon as root (rootless operation is not supported yet)")]
+    #[error("containers need root: run the daemon as root, or in a user namespace")]
     NotRoot,
     /// The tag would not be safe in a path.
     #[error("{tag:?} is not a tag: expected eight hexadecimal characters")]
@@ -72,7 +72,7 @@ impl Runtime {
             return Err(OpenError::Tag { tag: config.tag });
         }
         create_dirs(&mut config)?;
-        let facts = HostFacts::probe()?;
+        let facts = HostFacts::probe(config.delegated_cgroup.as_deref())?;
         let kernel = KernelFacts::probe(&facts.cgroups).map_err(|source| OpenError::Path {
             path: "/proc/self/status".into(),
             source,

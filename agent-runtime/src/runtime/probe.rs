@@ -5,12 +5,12 @@ use std::path::Path;
 
 use super::cgroup;
 use super::open::OpenError;
-use crate::host::HostFacts;
+use crate::host::{CgroupHierarchy, CgroupLayout, CgroupVersion, HostFacts};
 use crate::seccomp::KernelVersion;
 
 impl HostFacts {
     /// Reads the facts from the kernel.
-    pub(super) fn probe() -> Result<Self, OpenError> {
+    pub(super) fn probe(delegated_cgroup: Option<&Path>) -> Result<Self, OpenError> {
         let read = |path: &str| {
             fs::read_to_string(path).map_err(|source| OpenError::Path {
                 path: path.into(),
@@ -23,22 +23,11 @@ impl HostFacts {
         let memory = read("/proc/meminfo")?;
         let memory = memory.lines().find_map(|line| line.strip_prefix("MemTotal:"));
         let memory = memory.and_then(|rest| rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
-        let v2_controllers = |dir: &Path| {
-            let names = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
-            names.split_ascii_whitespace().map(str::to_owned).collect()
+        let rootless = shoal_images::rootless::is_rootless();
+        let cgroups = match rootless {
+            true => delegated_cgroups(delegated_cgroup),
+            false => mounted_cgroups(&read("/proc/self/mountinfo")?)?,
         };
-        let mounts = cgroup::visible_mounts(&read("/proc/self/mountinfo")?);
-        let cgroups = cgroup::probe(&mounts, v2_controllers).ok_or_else(|| OpenError::Host {
-            missing: "no control groups are mounted below /sys/fs/cgroup".to_owned(),
-            advice: "containers need them: mount cgroup2 there, or boot with them enabled".to_owned(),
-        })?;
-        if !cgroups.has("devices") {
-            return Err(OpenError::Host {
-                missing: "the devices cgroup controller is not mounted".to_owned(),
-                advice: "without it a container could open every device of the host: enable it in the kernel"
-                    .to_owned(),
-            });
-        }
         Ok(Self {
             cpus: std::thread::available_parallelism()
                 .map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX)),
@@ -48,10 +37,48 @@ impl HostFacts {
             kernel: text(names.release()),
             hostname: text(names.nodename()),
             cgroups,
-            apparmor: fs::read_to_string("/sys/module/apparmor/parameters/enabled")
-                .is_ok_and(|on| on.starts_with('Y')),
+            // Only root can load a profile.
+            apparmor: !rootless
+                && fs::read_to_string("/sys/module/apparmor/parameters/enabled")
+                    .is_ok_and(|on| on.starts_with('Y')),
+            rootless,
         })
     }
+}
+
+/// Returns the host's hierarchies, which must include the devices controller.
+fn mounted_cgroups(mountinfo: &str) -> Result<CgroupLayout, OpenError> {
+    let mounts = cgroup::visible_mounts(mountinfo);
+    let v2_controllers = |dir: &Path| read_names(&dir.join("cgroup.controllers"));
+    let cgroups = cgroup::probe(&mounts, v2_controllers).ok_or_else(|| OpenError::Host {
+        missing: "no control groups are mounted below /sys/fs/cgroup".to_owned(),
+        advice: "containers need them: mount cgroup2 there, or boot with them enabled".to_owned(),
+    })?;
+    if !cgroups.has("devices") {
+        return Err(OpenError::Host {
+            missing: "the devices cgroup controller is not mounted".to_owned(),
+            advice: "without it a container could open every device of the host: enable it in the kernel"
+                .to_owned(),
+        });
+    }
+    Ok(cgroups)
+}
+
+/// Returns the layout of a rootless daemon. It needs no devices controller: the permissions of its user apply.
+fn delegated_cgroups(delegated: Option<&Path>) -> CgroupLayout {
+    let hierarchy = delegated.map(|dir| CgroupHierarchy {
+        mount_point: dir.to_owned(),
+        controllers: read_names(&dir.join("cgroup.subtree_control")),
+    });
+    CgroupLayout {
+        version: CgroupVersion::V2,
+        hierarchies: hierarchy.into_iter().collect(),
+    }
+}
+
+fn read_names(file: &Path) -> Vec<String> {
+    let names = fs::read_to_string(file).unwrap_or_default();
+    names.split_ascii_whitespace().map(str::to_owned).collect()
 }
 
 /// The oldest supported kernel: the first with mount_setattr(2), which libcontainer uses for every mount. All

@@ -74,9 +74,16 @@ impl Runtime {
                 source,
             }
         };
-        kill_main_process(&directory).map_err(failed("the main process"))?;
+        let main_process = kill_main_process(&directory).map_err(failed("the main process"))?;
         freezer::thaw(&group).map_err(failed("the cgroup freeze"))?;
         self.stop_shim(id, &directory).await.map_err(failed("the shim"))?;
+        // Without a cgroup, the main process has its own PID namespace, and is the last one to exit.
+        if let Some(process) = main_process.filter(|_| group.hierarchies.is_empty())
+            && !process.exits_within(cgroup::KILL_TIMEOUT).await
+        {
+            let (id, pid) = (id.clone(), process.pid);
+            return Err(RemoveError::Stuck { id, pid });
+        }
         // Usually no process is left, and removing the cgroup proves that.
         let is_removed = cgroup::try_remove(&group).await.is_ok();
         if !is_removed && let Err(stuck) = cgroup::kill_all(&group).await {
@@ -136,12 +143,14 @@ impl Runtime {
     }
 }
 
-fn kill_main_process(directory: &RunDir) -> io::Result<()> {
+/// Kills the main process, and returns it if it still existed.
+fn kill_main_process(directory: &RunDir) -> io::Result<Option<Process>> {
     let record = PidRecord::read(&directory.join(layout::INIT_PID)).map_err(io::Error::other)?;
-    match record.as_ref().map(Process::from_record).transpose()?.flatten() {
-        Some(process) => process.signal(libc::SIGKILL),
-        None => Ok(()),
-    }
+    let process = record.as_ref().map(Process::from_record).transpose()?.flatten();
+    process
+        .iter()
+        .try_for_each(|process| process.signal(libc::SIGKILL))?;
+    Ok(process)
 }
 
 /// Finds a shim that has not yet recorded its PID, by the tag and ID on its command line.

@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::container::id::ContainerId;
 
-use super::{Runtime, cgroup};
+use super::Runtime;
 
 /// Timeout for `ps`. It reads only a few files per process, so a longer run means that it hangs.
 const PS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,7 +58,7 @@ impl Runtime {
         let default = ["-ef".to_owned()];
         let options = if options.is_empty() { &default } else { options };
         check_options(options)?;
-        let members = cgroup::members(&self.cgroup(id));
+        let members = self.inner.members(id);
         if members.is_empty() || directory.join(layout::EXIT).exists() {
             return Err(TopError::NotRunning(id.clone()));
         }

@@ -13,7 +13,7 @@ use crate::container::id::ContainerId;
 use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 
-use super::{Runtime, bundle, cgroup, unblock};
+use super::{Runtime, bundle, unblock};
 
 /// The writable data of a container that has processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,9 +75,9 @@ impl Runtime {
     /// # Errors
     /// Fails if the container has processes and its spec cannot be read.
     pub async fn writes(&self, id: &ContainerId) -> io::Result<ContainerWrites> {
-        let (directory, group) = (self.inner.run_dir(id), self.cgroup(id));
+        let (directory, inner, id) = (self.inner.run_dir(id), Arc::clone(&self.inner), id.clone());
         unblock(move || {
-            let processes = cgroup::members(&group);
+            let processes = inner.members(&id);
             if processes.is_empty() {
                 return Ok(ContainerWrites::default());
             }

@@ -21,6 +21,7 @@ use shoal_images::content::disk::{DiskError, DiskResult};
 use shoal_images::content::sync_directory;
 use shoal_images::content::tree::{clear_directory, list_names, open_directory, remove_tree};
 use shoal_images::image::blocking;
+use shoal_images::rootless::{can_create, is_mark};
 use shoal_images::snapshot::view;
 use shoal_images::unpack::open_in_root;
 
@@ -306,6 +307,8 @@ impl Copier<'_> {
         if kind == FileType::Symlink {
             let target = rustix::fs::readlinkat(from, name, Vec::new())?;
             rustix::fs::symlinkat(&target, to, name)?;
+        } else if !can_create(kind) {
+            return Ok(());
         } else {
             rustix::fs::mknodat(
                 to,
@@ -349,7 +352,7 @@ pub(super) fn copy_metadata(from: &impl AsFd, to: &impl AsFd, stat: &Stat) -> st
         .filter(|name| !name.is_empty())
     {
         // Skip xattrs that belong to overlayfs or SELinux rather than to the file.
-        if name.starts_with(b"trusted.") || name == b"security.selinux" {
+        if name.starts_with(b"trusted.") || name == b"security.selinux" || is_mark(name) {
             continue;
         }
         let mut value = vec![0; MAX_XATTR_BYTES];

@@ -220,6 +220,7 @@ pub(crate) fn config(directory: &Path) -> RuntimeConfig {
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
     let (shim, spawn) = binaries();
     RuntimeConfig {
+        delegated_cgroup: None,
         state_dir: directory.join("state"),
         run_dir: directory.join("run"),
         logs_dir: directory.join("logs"),

@@ -41,6 +41,8 @@ pub struct ProxyPaths {
     pub sockets: PathBuf,
     /// The directory of `error.log` and `access/`.
     pub logs: PathBuf,
+    /// The network namespace from which the proxy reaches tasks, if that is not the daemon's.
+    pub namespace: Option<PathBuf>,
 }
 
 /// The HTTP and the HTTPS listener.
@@ -65,7 +67,15 @@ impl Listeners {
                 .flat_map(|it| &it.0)
                 .find(|it| port_of(it) == port);
             let listener = kept.map_or_else(|| listen(port), TcpListener::try_clone);
-            listener.map_err(|error| io::Error::other(format!("cannot listen on port {port}: {error}")))
+            listener.map_err(|error| {
+                let remedy = match error.kind() {
+                    io::ErrorKind::PermissionDenied => {
+                        "; it needs root, so choose one from 1024 with `shoal cluster update`"
+                    }
+                    _ => "",
+                };
+                io::Error::other(format!("cannot listen on port {port}: {error}{remedy}"))
+            })
         });
         Ok(Self([http?, https?]))
     }
@@ -90,6 +100,7 @@ impl ProxyProcess {
         }
         let mut child = tokio::process::Command::new(&paths.program)
             .args([&paths.sockets, &access])
+            .args(&paths.namespace)
             .env_clear()
             .stdin(OwnedFd::from(http.try_clone()?))
             .stdout(OwnedFd::from(https.try_clone()?))

@@ -1,18 +1,22 @@
 //! `shoal dev …`: a single-node cluster on this machine that needs no installation.
 //!
 //! `up` starts the `shoald` next to this program. `down` stops it and, unlike a crash, all its containers.
+//! For a user other than root, the daemon enters a user namespace by itself.
 
 mod daemon;
 mod down;
+mod unit;
 mod up;
 
 use super::Client;
-use crate::args::examples;
+use crate::{args::examples, connect::dev_dirs::DevDirs};
 use anyhow::Result;
 use std::{
     env,
     path::{Path, PathBuf},
 };
+
+pub(crate) use up::start_if_stopped;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
@@ -23,6 +27,10 @@ pub(crate) enum DevCommand {
     /// Stop the cluster and all its containers
     #[command(after_help = examples::DEV_DOWN)]
     Down(down::DownArgs),
+    /// Start your rootless cluster now and at every login, as a systemd user unit
+    Install(up::DaemonArgs),
+    /// Remove that unit; the cluster and its data stay
+    Uninstall,
     /// Run the daemon in a new session
     #[command(hide = true)]
     Detached(daemon::DetachedArgs),
@@ -32,45 +40,31 @@ pub(crate) async fn run(client: &Client, command: DevCommand) -> Result<()> {
     match command {
         DevCommand::Up(args) => up::run(client, args).await,
         DevCommand::Down(args) => down::run(args).await,
+        DevCommand::Install(args) => unit::install(&args).await,
+        DevCommand::Uninstall => unit::uninstall(),
         DevCommand::Detached(args) => daemon::run_detached(&args),
     }
 }
 
 // The directories of the `dev` cluster.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct DevDirs {
-    /// Directory for persistent data
-    #[arg(
-        long,
-        env = "SHOAL_STATE_DIR",
-        default_value = crate::connect::DEV_STATE_DIR,
-        value_name = "FOLDER"
-    )]
-    state_dir: PathBuf,
-    /// Directory for sockets
-    #[arg(
-        long,
-        env = "SHOAL_RUN_DIR",
-        default_value = "/run/shoal-dev",
-        value_name = "FOLDER"
-    )]
-    run_dir: PathBuf,
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct DirArgs {
+    /// Directory for persistent data [default: ~/.local/share/shoal-dev, for root /var/lib/shoal-dev]
+    #[arg(long, env = "SHOAL_STATE_DIR", value_name = "FOLDER")]
+    state_dir: Option<PathBuf>,
+    /// Directory for sockets [default: shoal-dev in the session's runtime directory, for root /run/shoal-dev]
+    #[arg(long, env = "SHOAL_RUN_DIR", value_name = "FOLDER")]
+    run_dir: Option<PathBuf>,
 }
 
-impl DevDirs {
-    /// Makes the paths absolute, since the daemon may have a different working directory.
-    fn absolute(mut self) -> Result<Self> {
-        self.state_dir = std::path::absolute(&self.state_dir)?;
-        self.run_dir = std::path::absolute(&self.run_dir)?;
-        Ok(self)
-    }
-
-    fn socket(&self) -> PathBuf {
-        self.run_dir.join("shoal.sock")
-    }
-
-    fn log(&self) -> PathBuf {
-        self.state_dir.join("shoald.log")
+impl DirArgs {
+    /// Returns the directories as absolute paths, since the daemon may have a different working directory.
+    fn resolve(&self) -> Result<DevDirs> {
+        let default = DevDirs::of_user().unwrap_or_else(DevDirs::of_root);
+        Ok(DevDirs {
+            state_dir: std::path::absolute(self.state_dir.as_ref().unwrap_or(&default.state_dir))?,
+            run_dir: std::path::absolute(self.run_dir.as_ref().unwrap_or(&default.run_dir))?,
+        })
     }
 }
 
@@ -94,20 +88,11 @@ fn find_shoald() -> Result<PathBuf> {
         })
 }
 
-/// Fails unless run as root, which containers require. Called before anything is started.
-#[cfg(target_os = "linux")]
-fn require_root(command: &str) -> Result<()> {
-    if rustix::process::geteuid().is_root() {
+/// Fails on a system that cannot run the daemon. Called before anything is started.
+fn require_linux(command: &str) -> Result<()> {
+    if cfg!(target_os = "linux") {
         return Ok(());
     }
-    Err(crate::failure::hinted(
-        format!("{command} needs root: the daemon creates namespaces, mounts and cgroups"),
-        "Run it with sudo. Rootless mode is not supported yet.",
-    ))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn require_root(command: &str) -> Result<()> {
     Err(crate::failure::hinted(
         format!("{command} needs Linux: the daemon runs on no other system"),
         "Connect to a cluster with `shoal context import`.",

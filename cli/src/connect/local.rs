@@ -1,6 +1,6 @@
-//! Chooses between this machine's installed daemon and that of `dev up`.
+//! Chooses between this machine's installed daemon and that of `dev up`, which is the user's own or else root's.
 
-use super::{Connection, DEV_SOCKET, DEV_STATE_DIR, Host, SOCKET};
+use super::{Connection, Host, SOCKET, dev_dirs::DevDirs};
 use shoal_api::v1;
 use std::{
     env, fs, io,
@@ -11,34 +11,62 @@ use std::{
 pub(crate) fn socket() -> PathBuf {
     match env::var_os("SHOAL_RUN_DIR") {
         Some(run) => PathBuf::from(run).join("shoal.sock"),
-        None if !Path::new(SOCKET).exists() && Path::new(DEV_SOCKET).exists() => DEV_SOCKET.into(),
-        None => SOCKET.into(),
+        None => dev_socket()
+            .filter(|_| !Path::new(SOCKET).exists())
+            .unwrap_or(SOCKET.into()),
     }
 }
 
 /// Like [`socket`], but passes over an installed daemon that is in no cluster, or that this user may not use.
 pub(crate) async fn cluster_socket() -> PathBuf {
     let path = socket();
-    if env::var_os("SHOAL_RUN_DIR").is_some() || path != Path::new(SOCKET) || !Path::new(DEV_SOCKET).exists()
-    {
+    let is_installed = env::var_os("SHOAL_RUN_DIR").is_none() && path == Path::new(SOCKET);
+    let Some(dev) = dev_socket().filter(|_| is_installed) else {
         return path;
-    }
-    let is_unused = match Connection::open(&Host::Socket(path.clone())).await {
-        Ok(connection) => {
-            let status = connection.bootstrap().status(v1::StatusRequest {}).await;
-            status.is_ok_and(|it| it.get_ref().cluster_id.is_empty() && !it.get_ref().locked)
-        }
-        Err(_) => fs::File::open(&path).is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied),
     };
-    if is_unused { DEV_SOCKET.into() } else { path }
+    if is_unused(&path).await { dev } else { path }
 }
 
 /// Returns whether this machine has a daemon, or the data of a `dev up` that is not running now.
 pub(crate) fn exists() -> bool {
-    let state = env::var_os("SHOAL_STATE_DIR").map_or(DEV_STATE_DIR.into(), PathBuf::from);
-    let has_data = match fs::read_dir(state) {
-        Ok(mut entries) => entries.next().is_some(),
-        Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
-    };
-    socket().exists() || has_data
+    socket().exists() || own_cluster().is_some() || DevDirs::of_root().with_variables().has_cluster()
+}
+
+/// Returns the directories of the rootless cluster that `shoal up` should start: the user's own if it is not running, or a new
+/// one if there is no local cluster at all.
+pub(crate) async fn stopped_cluster() -> Option<DevDirs> {
+    let dirs = DevDirs::of_user()?.with_variables();
+    let path = cluster_socket().await;
+    if own_cluster().is_some() {
+        let is_stopped = path == dirs.socket() && Connection::open(&Host::Socket(path)).await.is_err();
+        return is_stopped.then_some(dirs);
+    }
+    // The package's daemon runs on many laptops without being in a cluster.
+    let has_other =
+        DevDirs::of_root().with_variables().has_cluster() || (path.exists() && !is_unused(&path).await);
+    (!has_other).then_some(dirs)
+}
+
+/// Returns the user's rootless cluster, if one has been created.
+fn own_cluster() -> Option<DevDirs> {
+    let dirs = DevDirs::of_user()?.with_variables();
+    (dirs.state_dir.join("tag").exists() || dirs.socket().exists()).then_some(dirs)
+}
+
+/// Returns the socket of `dev up`. That of the user's own cluster counts even while it is stopped, so that a command does
+/// not reach other data after a reboot.
+fn dev_socket() -> Option<PathBuf> {
+    let of_root = || Some(DevDirs::of_root().socket()).filter(|socket| socket.exists());
+    own_cluster().map(|dirs| dirs.socket()).or_else(of_root)
+}
+
+/// Returns whether a daemon is in no cluster, or closed to this user.
+async fn is_unused(path: &Path) -> bool {
+    match Connection::open(&Host::Socket(path.to_owned())).await {
+        Ok(connection) => {
+            let status = connection.bootstrap().status(v1::StatusRequest {}).await;
+            status.is_ok_and(|it| it.get_ref().cluster_id.is_empty() && !it.get_ref().locked)
+        }
+        Err(_) => fs::File::open(path).is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied),
+    }
 }

@@ -162,7 +162,8 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
         "spoof",
         base(ChainType::Filter, Hook::Prerouting, BEFORE_TRACKING),
         [
-            vec![restore_last_hop(family)],
+            // The uplink of a rootless node creates its own packets, with a full hop limit.
+            Vec::from_iter((!observed.rootless).then(|| restore_last_hop(family))),
             cross_node.anti_spoofing(family, desired),
         ]
         .concat(),

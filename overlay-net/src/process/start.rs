@@ -14,6 +14,7 @@ use std::process::Stdio;
 use super::connection::ProcessConnection;
 use super::{ProcessConfig, stop};
 use crate::message::Request;
+use crate::namespace::{HOST_NAMESPACE_VAR, substitute_host};
 
 /// Size above which the log is truncated when a process starts.
 const MAX_LOG_SIZE: u64 = 1 << 20;
@@ -90,6 +91,7 @@ fn spawn(config: &ProcessConfig, input: OwnedFd, arguments: &[&str]) -> io::Resu
         .arg(&config.router)
         .args(arguments);
     command.env_clear().current_dir("/");
+    command.envs(substitute_host().map(|path| (HOST_NAMESPACE_VAR, path)));
     command
         .stdin(Stdio::from(input))
         .stdout(log.try_clone()?)

@@ -12,6 +12,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto};
 
 use crate::desired::{PortKey, Protocol};
 use crate::engine::sanitize_line;
+use crate::namespace::substitute_host;
 
 /// The listen backlog: the kernel's default maximum.
 const BACKLOG: i32 = 4096;
@@ -90,6 +91,11 @@ pub(super) fn describe_error(key: &PortKey, error: &io::Error) -> String {
         (Some(Errno::ADDRNOTAVAIL), Some(address)) => {
             format!("{key}: this host does not have the address {address}")
         }
+        (Some(Errno::ACCESS), _) if substitute_host().is_some() => format!(
+            "{key} needs root, and this cluster runs without it: publish a port from 1024, or run `sudo sysctl \
+             net.ipv4.ip_unprivileged_port_start={}`",
+            key.port
+        ),
         _ => format!("{key} cannot be listened on: {error}"),
     }
 }

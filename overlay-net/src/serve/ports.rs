@@ -2,7 +2,7 @@
 //! forward.
 //!
 //! DNAT handles connections to a published port before any process sees them, except over the loopback
-//! device. A port that another process has bound is retried until it is free.
+//! device, and on a rootless node, which has no rules in the machine's namespace. A port that another process has bound is retried until it is free.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

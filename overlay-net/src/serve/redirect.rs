@@ -3,10 +3,12 @@
 //!
 //! The container can therefore still bind port 53 itself. The redirect rewrites ports statelessly instead of
 //! using NAT, which would keep a conntrack entry per query for half a minute and let a busy container exhaust
-//! kernel memory.
+//! kernel memory. Newer kernels forbid such rewriting in a user namespace, where NAT is used after all.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
+
+use rustix::io::Errno;
 
 use crate::desired::Protocol;
 use crate::message::DnsClient;
@@ -25,6 +27,8 @@ pub(super) const TABLE: &str = "shoal-names";
 const CHAIN: &str = "names";
 /// Before conntrack.
 const BEFORE_TRACKING: i32 = -350;
+/// `NF_IP_PRI_NAT_DST`.
+const DNAT_PRIORITY: i32 = -100;
 /// Number of ports to try, because one that is free for UDP may be in use for TCP.
 const BIND_ATTEMPTS: usize = 16;
 
@@ -102,9 +106,14 @@ pub(super) fn restore(client: &DnsClient, port: u16) -> Result<bool, DnsSetupErr
     };
     let restored = namespace.enter(|| {
         let intact = NftSocket::open()?.table(&table())?.is_some_and(|found| {
-            let chain = found.chains.get(CHAIN).filter(|chain| chain.base == Some(BASE));
-            let rules = chain.map(|chain| chain.rules.iter().map(|rule| &rule.comment));
-            rules.is_some_and(|comments| comments.eq(rules_for(port).iter().map(|rule| &rule.comment)))
+            [Method::Rewrite, Method::Nat].into_iter().any(|method| {
+                let chain = found
+                    .chains
+                    .get(CHAIN)
+                    .filter(|chain| chain.base == Some(method.base()));
+                let rules = chain.map(|chain| chain.rules.iter().map(|rule| &rule.comment));
+                rules.is_some_and(|comments| comments.eq(method.rules(port).iter().map(|rule| &rule.comment)))
+            })
         });
         if !intact {
             redirect(port)?;
@@ -114,11 +123,34 @@ pub(super) fn restore(client: &DnsClient, port: u16) -> Result<bool, DnsSetupErr
     restored.map_err(DnsSetupError::Redirect)
 }
 
-const BASE: BaseChain = BaseChain {
-    kind: ChainType::Filter,
-    hook: Hook::Output,
-    priority: BEFORE_TRACKING,
-};
+/// A way to redirect the port.
+#[derive(Debug, Clone, Copy)]
+enum Method {
+    Rewrite,
+    Nat,
+}
+
+impl Method {
+    fn base(self) -> BaseChain {
+        let (kind, priority) = match self {
+            Self::Rewrite => (ChainType::Filter, BEFORE_TRACKING),
+            Self::Nat => (ChainType::Nat, DNAT_PRIORITY),
+        };
+        BaseChain {
+            kind,
+            hook: Hook::Output,
+            priority,
+        }
+    }
+
+    fn rules(self, port: u16) -> Vec<Rule> {
+        let expressions = TRANSPORTS.into_iter().flat_map(|transport| match self {
+            Self::Rewrite => vec![rewrite_query(transport, port), rewrite_response(transport, port)],
+            Self::Nat => vec![translate_query(transport.0, port)],
+        });
+        expressions.map(|steps| Rule::new(TABLE, steps)).collect()
+    }
+}
 
 fn table() -> TableName {
     TableName {
@@ -127,13 +159,14 @@ fn table() -> TableName {
     }
 }
 
-fn rules_for(port: u16) -> Vec<Rule> {
-    let both = |transport| [rewrite_query(transport, port), rewrite_response(transport, port)];
-    let expressions = TRANSPORTS.into_iter().flat_map(both);
-    expressions.map(|steps| Rule::new(TABLE, steps)).collect()
+fn redirect(port: u16) -> Result<(), NetlinkError> {
+    match install(Method::Rewrite, port) {
+        Err(NetlinkError::Refused(failure)) if failure.errno == Errno::PERM => install(Method::Nat, port),
+        result => result,
+    }
 }
 
-fn redirect(port: u16) -> Result<(), NetlinkError> {
+fn install(method: Method, port: u16) -> Result<(), NetlinkError> {
     let table = table();
     let chain = || CHAIN.to_owned();
     let mut socket = NftSocket::open()?;
@@ -146,11 +179,12 @@ fn redirect(port: u16) -> Result<(), NetlinkError> {
         Operation::AddTable,
         Operation::AddChain {
             chain: chain(),
-            base: Some(BASE),
+            base: Some(method.base()),
         },
     ]);
     operations.extend(
-        rules_for(port)
+        method
+            .rules(port)
             .into_iter()
             .map(|rule| Operation::AppendRule { chain: chain(), rule }),
     );
@@ -173,6 +207,21 @@ fn rewrite_query(transport: (Protocol, u32), port: u16) -> Vec<Expression> {
 fn rewrite_response(transport: (Protocol, u32), port: u16) -> Vec<Expression> {
     let address = Expression::source(Family::V4, Register(0));
     rewrite(transport, address, SOURCE_PORT, [port, PORT])
+}
+
+/// Applies DNAT to a query for port 53.
+fn translate_query(protocol: Protocol, port: u16) -> Vec<Expression> {
+    let (address, new_port) = (Register(0), Register(1));
+    vec![
+        Expression::meta(Meta::Protocol, address),
+        Expression::compare(address, Compare::Equal, &[protocol.number()]),
+        Expression::destination_port(address),
+        Expression::compare(address, Compare::Equal, &PORT.to_be_bytes()),
+        Expression::destination(Family::V4, address),
+        Expression::compare(address, Compare::Equal, &ADDRESS.octets()),
+        Expression::load(Word::new(&port.to_be_bytes()), new_port),
+        Expression::destination_nat(Family::V4, address, Some(new_port)),
+    ]
 }
 
 fn rewrite(

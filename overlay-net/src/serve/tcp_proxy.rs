@@ -14,12 +14,13 @@ use rustix::net::sockopt::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::ports::{Backends, Limits};
+use crate::namespace::in_host;
 
 /// Maximum number of concurrent connections per port.
 const MAX_CONNECTIONS: usize = 1024;
@@ -83,13 +84,22 @@ async fn proxy_connection(
 /// Connects to the first backend that accepts.
 async fn connect(backends: &Backends, from: SocketAddr) -> Option<TcpStream> {
     for backend in backends.round_robin(from) {
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect(backend)).await {
+        match timeout(CONNECT_TIMEOUT, connect_from_host(backend)).await {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) => tracing::debug!(%backend, %error, "cannot connect to a backend"),
             Err(_elapsed) => tracing::debug!(%backend, "timed out connecting to a backend"),
         }
     }
     None
+}
+
+async fn connect_from_host(backend: SocketAddr) -> io::Result<TcpStream> {
+    let create = if backend.is_ipv4() {
+        TcpSocket::new_v4
+    } else {
+        TcpSocket::new_v6
+    };
+    in_host(create).map_err(io::Error::other)??.connect(backend).await
 }
 
 async fn relay(mut client: TcpStream, mut backend: TcpStream) -> io::Result<()> {

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::bind::wildcard_for;
 use super::ports::{Backends, Limits};
+use crate::namespace::in_host;
 
 /// Maximum number of concurrent clients per port.
 const MAX_CLIENTS: usize = 512;
@@ -110,7 +111,10 @@ impl Flows {
             .map_err(|_none| full())?;
         let backends = self.backends.round_robin(client);
         let backend = *backends.first().ok_or(io::ErrorKind::ConnectionRefused)?;
-        let socket = UdpSocket::bind(wildcard_for(backend)).await?;
+        let socket =
+            in_host(|| std::net::UdpSocket::bind(wildcard_for(backend))).map_err(io::Error::other)??;
+        socket.set_nonblocking(true)?;
+        let socket = UdpSocket::from_std(socket)?;
         socket.connect(backend).await?;
         let socket = Rc::new(socket);
         let relay = relay_replies(Rc::clone(&socket), Rc::clone(&self.own), client, permit);

@@ -218,7 +218,8 @@ fn xattr_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<O
     let names = names.split(|byte| *byte == 0);
     Ok(names
         .filter(|name| {
-            !name.is_empty() && name != b"security.selinux" && !name.starts_with(b"trusted.shoal.")
+            let is_mark = name.starts_with(b"trusted.shoal.") || name.starts_with(b"user.shoal.");
+            !name.is_empty() && name != b"security.selinux" && !is_mark
         })
         .map(|name| std::os::unix::ffi::OsStringExt::from_vec(name.to_vec()))
         .collect())

@@ -36,9 +36,10 @@ use rustix::{
 };
 use shoal_core::routing::routes::{DASHBOARD_SOCKET, PROXY_USER};
 use std::{
+    fs::File,
     io,
     num::NonZero,
-    os::unix::net::UnixListener,
+    os::{fd::AsFd, unix::net::UnixListener},
     path::PathBuf,
     process::ExitCode,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -64,11 +65,18 @@ fn main() -> ExitCode {
 
 fn run() -> io::Result<()> {
     let arguments: Vec<PathBuf> = std::env::args_os().skip(1).map(Into::into).collect();
-    let [sockets, logs] = arguments.as_slice() else {
+    let [sockets, logs, namespace @ ..] = arguments.as_slice() else {
         return Err(io::Error::other(
             "expected to be started by shoald, with two directories",
         ));
     };
+    // The listeners stay in the daemon's namespace.
+    if let Some(path) = namespace.first() {
+        thread::move_into_link_name_space(
+            File::open(path)?.as_fd(),
+            Some(thread::LinkNameSpaceType::Network),
+        )?;
+    }
     // Signals that a terminal sends to the daemon must not reach this process.
     let _already_leader = process::setsid();
     let maximum = process::getrlimit(Resource::Nofile).maximum;

@@ -107,7 +107,9 @@ impl LocalService {
     /// Resolves `--add-host` entries. `host-gateway` becomes the node's address as seen from containers.
     fn resolve_hosts(&self, hosts: Vec<v1::ImageBuildHost>) -> Result<Vec<(String, String)>, Status> {
         let gateway = self.worker.borrow();
-        let gateway = gateway.as_ref().map(|worker| worker.steps.host().to_string());
+        let gateway = gateway
+            .as_ref()
+            .map(|worker| crate::network::uplink::host_gateway(worker.steps.host().into()).to_string());
         let address = |host: &v1::ImageBuildHost| match (host.address.as_str(), &gateway) {
             ("host-gateway", Some(gateway)) => Some(gateway.clone()),
             (address, _) => address.parse::<IpAddr>().ok().map(|address| address.to_string()),

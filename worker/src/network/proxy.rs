@@ -86,6 +86,7 @@ pub(crate) fn spawn(
     membership: &watch::Receiver<Membership>,
 ) -> (ProxyMetrics, AbortOnDropHandle<()>) {
     let paths = ProxyPaths {
+        namespace: shoal_overlay_net::namespace::substitute_host().map(Into::into),
         program: config.http_program.clone(),
         sockets: config.facts.run_dir.join(DIR),
         logs: config.state_dir.join(DIR),

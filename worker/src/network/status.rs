@@ -128,12 +128,18 @@ pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
         .filter(|(name, ..)| !runtime.facts().cgroups.has(name));
     let unenforced = missing.map(|(name, kind, text)| NodeProblem {
         what: text.to_owned(),
-        remedy: format!(
-            "add cgroup_enable={name} to the kernel's command line and reboot, or mount the controller"
-        ),
+        remedy: match runtime.facts().rootless {
+            true => format!("use cgroup v2 with a systemd session whose user@.service has Delegate={name}"),
+            false => format!(
+                "add cgroup_enable={name} to the kernel's command line and reboot, or mount the controller"
+            ),
+        },
         kind: Some(kind),
     });
-    problems.chain(unenforced).collect()
+    problems
+        .chain(unenforced)
+        .chain(super::uplink::problem())
+        .collect()
 }
 
 /// Updates the node description and the port conflicts from the network status and the host state. Returns

@@ -288,7 +288,12 @@ impl TaskRuntime for NodeRuntime {
             })?;
         }
         let resolved = self.pinned(task).await?;
-        let mut spec = translate::container_spec(id, &resolved, attempt, self.host)?;
+        let mut spec = translate::container_spec(
+            id,
+            &resolved,
+            attempt,
+            crate::network::uplink::host_gateway(self.host),
+        )?;
         if task.spec.container.log == shoal_core::model::LogSpec::default()
             && let Ok(disk) = self.runtime.disk_space()
         {

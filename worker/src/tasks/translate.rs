@@ -110,7 +110,7 @@ pub fn container_spec(
         literal: _,
         // Performed by the worker.
         probe: _,
-        // The scheduler chooses only nodes that report the ability.
+        // Read by `has_private_users`.
         user_namespace: _,
     } = container;
     let model::Sandbox {
@@ -174,6 +174,7 @@ pub fn container_spec(
         annotations: annotations.clone(),
         host_uts,
         private_cgroup_namespace,
+        user_namespace: container.has_private_users(),
         without_shm: *ipc == IpcMode::None,
         masked_paths,
         read_only_paths,

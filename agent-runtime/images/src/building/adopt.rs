@@ -26,14 +26,6 @@ const MAX_LIST_BYTES: usize = 65536;
 /// `PATH_MAX`. A longer path could not be unpacked. Also bounds the recursion depth.
 const MAX_PATH_BYTES: usize = 4096;
 
-/// Overlayfs xattrs that must not be removed, because the archive writer reads them: it turns `opaque` into a
-/// whiteout, and fails on `redirect` and `metacopy`.
-const PRESERVED_XATTRS: [&[u8]; 3] = [
-    b"trusted.overlay.opaque",
-    b"trusted.overlay.redirect",
-    b"trusted.overlay.metacopy",
-];
-
 /// A directory above a mount point of a build step. The runtime creates it, or copies it to the upper
 /// directory, only to create the mount point.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,9 +131,12 @@ impl StepFiles<'_> {
 
 /// Removes the xattrs that archives omit and sets the access and modification times.
 fn reset_attributes(file_path: &Path, seconds: i64) -> Result<(), Errno> {
+    // The archive writer turns `opaque` into a whiteout, and fails on the other two.
+    let overlay = crate::rootless::overlay_xattrs();
+    let preserved = [overlay.opaque, overlay.redirect, overlay.metacopy].map(str::as_bytes);
     for name in attribute_names(file_path)?.split(|byte| *byte == 0) {
-        let is_local = name.starts_with(b"trusted.") || name.starts_with(b"system.posix_acl_");
-        if is_local && !PRESERVED_XATTRS.contains(&name) {
+        let local = ["trusted.", "user.overlay.", "system.posix_acl_"];
+        if local.iter().any(|prefix| name.starts_with(prefix.as_bytes())) && !preserved.contains(&name) {
             rustix::fs::lremovexattr(file_path, name)?;
         }
     }

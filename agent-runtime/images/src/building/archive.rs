@@ -110,7 +110,8 @@ impl<W: Write> Writer<'_, W> {
             let path = format!("/{}", path.display());
             return Err(BuildStoreError::Reserved { path });
         }
-        for unsupported in ["trusted.overlay.redirect", "trusted.overlay.metacopy"] {
+        let overlay = crate::rootless::overlay_xattrs();
+        for unsupported in [overlay.redirect, overlay.metacopy] {
             if !kind.is_symlink() && read_xattr(&fd_path, unsupported)?.is_some() {
                 let path = format!("/{}", path.display());
                 return Err(BuildStoreError::Redirected { path });
@@ -122,7 +123,7 @@ impl<W: Write> Writer<'_, W> {
         if kind.is_dir() {
             header.set_entry_type(EntryType::Directory);
             self.append(&mut header, path, io::empty())?;
-            if read_xattr(&fd_path, "trusted.overlay.opaque")?.as_deref() == Some(b"y") {
+            if read_xattr(&fd_path, overlay.opaque)?.as_deref() == Some(b"y") {
                 self.write_whiteout(&path.join(OPAQUE_WHITEOUT))?;
             }
             return self.write_directory(path);
@@ -206,7 +207,8 @@ impl<W: Write> Writer<'_, W> {
         let list = attribute_names(fd_path).on("read the attributes of", fd_path)?;
         let mut xattrs = Vec::new();
         for name in list.split(|byte| *byte == 0) {
-            let included = name == b"security.capability" || name.starts_with(b"user.");
+            let included = name == b"security.capability"
+                || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."));
             if let (true, Ok(name)) = (included, std::str::from_utf8(name))
                 && let Some(value) = read_xattr(fd_path, name)?
             {

@@ -120,9 +120,15 @@ impl Probe<'_> {
             },
         )?;
         let opaque = middle.join("opaque");
-        rustix::fs::setxattr(&opaque, "trusted.overlay.opaque", b"y", XattrFlags::empty()).map_err(|errno| {
+        rustix::fs::setxattr(
+            &opaque,
+            crate::rootless::overlay_xattrs().opaque,
+            b"y",
+            XattrFlags::empty(),
+        )
+        .map_err(|errno| {
             self.unsuitable(
-                "does not support trusted xattrs, which layers need for opaque directories",
+                "does not support extended attributes, which layers need for opaque directories",
                 Some(errno.into()),
             )
         })

@@ -10,10 +10,12 @@ use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MountPropagationFlags, OpenTreeFlags,
-    fsconfig_create, fsconfig_set_fd, fsconfig_set_string, fsmount, fsopen, mount, mount_change, open_tree,
+    fsconfig_create, fsconfig_set_fd, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount,
+    mount_change, open_tree,
 };
 
 use crate::content::disk::DiskError;
+use crate::rootless::is_rootless;
 
 /// Mounts an overlay of `lowers`, topmost first. `writable` holds the upper and work directories, if any.
 pub fn mount_overlay(
@@ -53,6 +55,9 @@ fn mount_with_fsconfig(
     if let Some((upper, work)) = writable {
         fsconfig_set_string(context, "upperdir", upper)?;
         fsconfig_set_string(context, "workdir", work)?;
+    }
+    if is_rootless() {
+        fsconfig_set_flag(context, "userxattr")?;
     }
     fsconfig_create(context)?;
     let attributes = if read_only {
@@ -115,6 +120,9 @@ fn mount_in_private_namespace(
     let mut options = format!("lowerdir={}", named?.join(":"));
     if let Some((upper, work)) = writable {
         options.push_str(&format!(",upperdir={},workdir={}", name(upper)?, name(work)?));
+    }
+    if is_rootless() {
+        options.push_str(",userxattr");
     }
     let flags = if read_only {
         MountFlags::RDONLY

@@ -6,7 +6,7 @@
 //! directory.
 
 use std::collections::BTreeSet;
-use std::ffi::{CStr, OsStr};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -25,10 +25,8 @@ use super::tree::{Tree, TreeError, open_in_root};
 use super::{UnpackError, UnpackLimits};
 use crate::content::disk::DiskError;
 use crate::content::tree::{open_directory, remove_at};
+use crate::rootless::{can_create, is_rootless, overlay_xattrs};
 use crate::sys::start_writeback;
-
-/// The xattr that makes a directory hide its counterparts in lower layers.
-const OPAQUE_XATTR: &CStr = c"trusted.overlay.opaque";
 
 /// Maximum total size of the directory paths held in memory until their times are set.
 const MAX_DIRECTORY_NAME_BYTES: usize = 256 << 20;
@@ -173,7 +171,8 @@ impl<'a> EntryWriter<'a> {
         }
         let directory = open_directory(location.parent, location.name).map_err(fail)?;
         if is_opaque {
-            rustix::fs::fsetxattr(&directory, OPAQUE_XATTR, b"y", XattrFlags::empty()).map_err(fail)?;
+            rustix::fs::fsetxattr(&directory, overlay_xattrs().opaque, b"y", XattrFlags::empty())
+                .map_err(fail)?;
         }
         Ok(directory)
     }
@@ -185,7 +184,7 @@ impl<'a> EntryWriter<'a> {
             .map_err(|error| self.tree_error("create", path, error))?;
         // `fsetxattr` does not accept the tree's `O_PATH` descriptors.
         let opened = open_directory(&*created, c".").map_err(|errno| self.disk_error("open", path, errno))?;
-        rustix::fs::fsetxattr(&opened, OPAQUE_XATTR, b"y", XattrFlags::empty())
+        rustix::fs::fsetxattr(&opened, overlay_xattrs().opaque, b"y", XattrFlags::empty())
             .map_err(|errno| self.disk_error("mark as opaque", path, errno))
     }
 
@@ -344,6 +343,9 @@ impl<'a> EntryWriter<'a> {
 
     /// Creates a symlink, device or FIFO.
     fn write_node(&mut self, item: &Item) -> Result<(), UnpackError> {
+        if matches!(item.kind, ItemKind::Char(_) | ItemKind::Block(_)) && !can_create(FileType::BlockDevice) {
+            return Ok(());
+        }
         let (parent, name) = self.parent(&item.path)?;
         let location = EntryLocation {
             parent: &parent,
@@ -357,15 +359,10 @@ impl<'a> EntryWriter<'a> {
             ItemKind::Block(device) => make(FileType::BlockDevice, *device),
             _ => make(FileType::Fifo, 0),
         })?;
-        let fail = |errno| {
-            DiskError::new(
-                "set the owner, mode and time of",
-                &self.dest.join(&item.path),
-                errno,
-            )
-        };
+        let fail = |errno| DiskError::new("set the mode and time of", &self.dest.join(&item.path), errno);
         let (uid, gid) = owners(&item.meta);
-        rustix::fs::chownat(&parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW).map_err(fail)?;
+        rustix::fs::chownat(&parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(|errno| self.owner_error(item, errno))?;
         if !matches!(item.kind, ItemKind::Symlink(_)) {
             rustix::fs::chmodat(&parent, name, mode, AtFlags::empty()).map_err(fail)?;
         }
@@ -398,12 +395,19 @@ impl<'a> EntryWriter<'a> {
         created.map_err(|errno| self.disk_error("create", &item.path, errno))
     }
 
+    fn owner_error(&self, item: &Item, errno: Errno) -> UnpackError {
+        let (uid, gid) = (item.meta.uid, item.meta.gid);
+        match errno {
+            Errno::INVAL if is_rootless() => self.entry_error(item, EntryProblem::UnmappedOwner { uid, gid }),
+            _ => self.disk_error("set the owner of", &item.path, errno),
+        }
+    }
+
     /// Sets the owner, mode and xattrs, in that order: `chown` clears set-ID bits and capabilities, and
     /// `chmod` modifies the ACL.
     fn set_metadata(&self, fd: &impl AsFd, item: &Item) -> Result<(), UnpackError> {
         let (uid, gid) = owners(&item.meta);
-        rustix::fs::fchown(fd, uid, gid)
-            .map_err(|errno| self.disk_error("set the owner of", &item.path, errno))?;
+        rustix::fs::fchown(fd, uid, gid).map_err(|errno| self.owner_error(item, errno))?;
         rustix::fs::fchmod(fd, Mode::from_raw_mode(item.meta.mode))
             .map_err(|errno| self.disk_error("set the mode of", &item.path, errno))?;
         for (name, value) in &item.meta.xattrs {

@@ -52,6 +52,11 @@ pub enum EntryProblem {
     BadXattr { name: String },
     #[error("its extended attribute {name:?} cannot be set on this file system")]
     XattrUnsupported { name: String },
+    #[error(
+        "its owner {uid}:{gid} is beyond your subordinate IDs; enlarge your ranges in /etc/subuid and /etc/subgid, \
+         then run `shoal dev down` and `shoal dev up`"
+    )]
+    UnmappedOwner { uid: u32, gid: u32 },
     #[error("it has an ACL only as text; create the archive with --xattrs, or without --acls")]
     TextAcl,
     #[error("it is a whiteout without a valid name")]

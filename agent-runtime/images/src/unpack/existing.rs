@@ -22,6 +22,8 @@ pub struct UnpackTarget {
     pub base: PathBuf,
     /// The (UID, GID) for all files, or `None` to keep those of the archive.
     pub owner: Option<(u32, u32)>,
+    /// The number that is added to each owner: the first host ID of the destination's user namespace.
+    pub id_offset: u32,
     /// Whether to reject replacing a directory with a non-directory, or vice versa.
     pub keep_kinds: bool,
 }
@@ -114,6 +116,8 @@ fn unpack_entries(
         if let Some((uid, gid)) = options.owner {
             (item.meta.uid, item.meta.gid) = (uid, gid);
         }
+        item.meta.uid = item.meta.uid.saturating_add(options.id_offset);
+        item.meta.gid = item.meta.gid.saturating_add(options.id_offset);
         writer.write(&item, &mut stream)?;
     }
     writer.finish()?;
@@ -160,6 +164,7 @@ mod tests {
         let options = UnpackTarget {
             base: PathBuf::from(base),
             owner: None,
+            id_offset: 0,
             keep_kinds,
         };
         let dest_dir = open(root);

@@ -22,10 +22,11 @@ const MAX_PADDING_BYTES: u64 = 16 << 20;
 
 /// Returns whether archives of volumes carry the xattr. Those that describe the machine's own copy are left out.
 pub fn is_volume_xattr(name: &[u8]) -> bool {
-    name.starts_with(b"user.")
+    let is_carried = name.starts_with(b"user.")
         || name.starts_with(b"system.posix_acl_")
         || name == b"security.capability"
-        || (name.starts_with(b"trusted.") && !name.starts_with(b"trusted.shoal."))
+        || name.starts_with(b"trusted.");
+    is_carried && !crate::rootless::is_mark(name)
 }
 
 /// Unpacks `reader`, optionally compressed, into the empty directory `dest`. An entry `./` sets the attributes

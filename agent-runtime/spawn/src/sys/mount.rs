@@ -1,4 +1,4 @@
-//! A wrapper for mount_setattr(2), used to set the flags and propagation of detached mounts.
+//! A wrapper for mount_setattr(2), used to set the flags, propagation and ID mapping of detached mounts.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -45,7 +45,21 @@ pub(crate) fn change_mount(tree: BorrowedFd<'_>, change: MountChange) -> io::Res
         }),
         ..MountAttributes::default()
     };
-    let recursive = if change.recursive { libc::AT_RECURSIVE } else { 0 };
+    set_attributes(tree, &attributes, change.recursive)
+}
+
+/// Maps the owners in a detached mount and its submounts through a user namespace.
+pub(crate) fn idmap_mount(tree: BorrowedFd<'_>, user_namespace: BorrowedFd<'_>) -> io::Result<()> {
+    let attributes = MountAttributes {
+        set: libc::MOUNT_ATTR_IDMAP,
+        user_namespace: u64::try_from(user_namespace.as_raw_fd()).unwrap_or_default(),
+        ..MountAttributes::default()
+    };
+    set_attributes(tree, &attributes, true)
+}
+
+fn set_attributes(tree: BorrowedFd<'_>, attributes: &MountAttributes, is_recursive: bool) -> io::Result<()> {
+    let recursive = if is_recursive { libc::AT_RECURSIVE } else { 0 };
     // SAFETY: the path is NUL-terminated, the size matches the structure, and the kernel only reads both.
     let result = unsafe {
         libc::syscall(
@@ -53,7 +67,7 @@ pub(crate) fn change_mount(tree: BorrowedFd<'_>, change: MountChange) -> io::Res
             tree.as_raw_fd(),
             c"".as_ptr(),
             libc::AT_EMPTY_PATH | recursive,
-            &raw const attributes,
+            std::ptr::from_ref(attributes),
             size_of::<MountAttributes>(),
         )
     };

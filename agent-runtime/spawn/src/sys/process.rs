@@ -12,6 +12,8 @@ use rustix::process::Pid;
 
 /// Makes the new process a child of our parent, the shim.
 pub(crate) const CLONE_PARENT: u64 = libc::CLONE_PARENT as u64;
+/// Starts the child in a new user namespace.
+pub(crate) const CLONE_NEWUSER: u64 = libc::CLONE_NEWUSER as u64;
 /// Starts the child in a given v2 cgroup. Needs Linux 5.7.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
@@ -62,6 +64,34 @@ pub(crate) fn fork() -> io::Result<Option<Pid>> {
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         pid => Ok(Pid::from_raw(pid)),
+    }
+}
+
+/// Creates a cgroup namespace whose root is the current cgroup.
+pub(crate) fn unshare_cgroups() -> io::Result<()> {
+    // SAFETY: this flag affects neither descriptors nor memory.
+    Ok(unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWCGROUP) }?)
+}
+
+/// Sets the user and group of the files that this process creates, and keeps its capabilities.
+pub(crate) fn set_file_owner(id: u32) -> io::Result<()> {
+    let held = rustix::thread::capabilities(None)?;
+    // SAFETY: the call takes a number and only changes credentials.
+    unsafe { libc::setfsgid(id) };
+    // SAFETY: the call takes a number and only changes credentials.
+    unsafe { libc::setfsuid(id) };
+    Ok(rustix::thread::set_capabilities(None, held)?)
+}
+
+/// Raises a hard limit if it is lower and this process may do so. The soft limit is unchanged.
+pub(crate) fn raise_hard_limit(resource: u32, hard: u64) {
+    let mut limit = libc::rlimit64 {
+        rlim_cur: 0,
+        rlim_max: 0,
+    };
+    // SAFETY: the structure outlives the call, and the new limit may be null.
+    if unsafe { libc::prlimit64(0, resource, ptr::null(), &raw mut limit) } == 0 && limit.rlim_max < hard {
+        let _best_effort = set_rlimit(resource, limit.rlim_cur, hard);
     }
 }
 

@@ -10,6 +10,7 @@ use rustix::io::Errno;
 use shoal_images::content::disk::{DiskError, DiskResult};
 use shoal_images::content::sync_directory;
 use shoal_images::content::tree::open_directory;
+use shoal_images::rootless::is_mark;
 use shoal_images::unpack::is_volume_xattr;
 
 /// The directory in a mount point that holds staged copies and replaced files. Backups, moves and exports skip it.
@@ -128,12 +129,12 @@ pub(super) fn is_protected(dir: &Path) -> bool {
 
 /// Gives `to` the identity of the data in `from`, if that has one.
 pub(super) fn copy_identity(from: &Path, to: &Path) -> Result<(), DiskError> {
-    copy_xattrs(from, to, is_identity).on("set an attribute of", to)
+    copy_xattrs(from, to, is_mark).on("set an attribute of", to)
 }
 
 /// Removes a directory's identity, so that its data counts as missing.
 pub(super) fn remove_identity(dir: &Path) -> Result<(), DiskError> {
-    remove_xattrs(dir, is_identity).on("remove an attribute of", dir)
+    remove_xattrs(dir, is_mark).on("remove an attribute of", dir)
 }
 
 /// Gives the directory `to` the owner, mode, time and xattrs of `from`, except for its identity.
@@ -145,10 +146,6 @@ pub(super) fn copy_attributes(from: &Path, to: &Path) -> Result<(), DiskError> {
     };
     copy().on("set the attributes of", to)?;
     sync_directory(to)
-}
-
-fn is_identity(xattr: &[u8]) -> bool {
-    xattr.starts_with(b"trusted.shoal.")
 }
 
 fn xattr_names(path: &Path, filter: fn(&[u8]) -> bool) -> Result<Vec<Vec<u8>>, Errno> {

@@ -3,8 +3,8 @@
 //! A stopped daemon leaves its containers running, as needed for upgrades. Cleanup is therefore a second
 //! step, `shoald down`, which also works after a crash.
 
-use super::{DevDirs, daemon, find_shoald, require_root};
-use crate::{failure::hinted, output::note};
+use super::{DevDirs, DirArgs, daemon, find_shoald, require_linux};
+use crate::{connect::dev_dirs::ordinary_user, failure::hinted, output::note};
 use anyhow::{Context, Result};
 use std::process::{Command, Stdio};
 
@@ -17,12 +17,12 @@ pub(crate) struct DownArgs {
     #[arg(long)]
     purge: bool,
     #[command(flatten)]
-    folders: DevDirs,
+    folders: DirArgs,
 }
 
 pub(crate) async fn run(args: DownArgs) -> Result<()> {
-    require_root("shoal dev down")?;
-    let dirs = args.folders.absolute()?;
+    require_linux("shoal dev down")?;
+    let dirs = args.folders.resolve()?;
     tear_down(&dirs, args.purge, ProcessGroup::Terminal).await
 }
 
@@ -38,6 +38,13 @@ pub(super) enum ProcessGroup {
 
 pub(super) async fn tear_down(dirs: &DevDirs, purge: bool, group: ProcessGroup) -> Result<()> {
     if !dirs.state_dir.exists() && !dirs.run_dir.exists() {
+        // Before this user has a cluster, the command can only mean root's.
+        if ordinary_user().is_some() && DevDirs::of_root().socket().exists() {
+            return Err(hinted(
+                "the running cluster belongs to root",
+                "Stop it with `sudo shoal dev down`.",
+            ));
+        }
         note("There is no cluster to stop.");
         return Ok(());
     }

@@ -3,10 +3,12 @@
 //! If a daemon is already running, the command waits for that one. If startup fails, it prints the end of the
 //! log.
 
-use super::{Client, DevDirs, daemon, down::ProcessGroup, log_tail, require_root};
+use super::{
+    Client, DevDirs, DirArgs, daemon, down::ProcessGroup, find_shoald, log_tail, require_linux, unit,
+};
 use crate::{
     commands::cluster::{PoolArgs, address_pools, format_pools},
-    connect::{Connection, Host},
+    connect::{Connection, Host, dev_dirs::ordinary_user, local},
     failure::{Exit, hinted},
     output::note,
     response::rpc_error,
@@ -25,7 +27,14 @@ pub(crate) struct UpArgs {
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
-    folders: DevDirs,
+    daemon: DaemonArgs,
+}
+
+// The settings of the daemon.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct DaemonArgs {
+    #[command(flatten)]
+    pub(super) folders: DirArgs,
     #[command(flatten)]
     pools: PoolArgs,
     /// Host port that containers may reach; may be repeated (default: all)
@@ -42,9 +51,9 @@ pub(crate) struct UpArgs {
     registry_certs_dir: Vec<String>,
 }
 
-impl UpArgs {
+impl DaemonArgs {
     /// Returns the flags to pass to the daemon.
-    fn flags(&self) -> Vec<String> {
+    pub(super) fn flags(&self) -> Vec<String> {
         let settings = self.settings().map(|(flag, value)| format!("{flag}={value}"));
         let has_ports =
             !self.open_host_port.is_empty() || std::env::var_os("SHOAL_OPEN_HOST_PORTS").is_some();
@@ -75,9 +84,27 @@ impl UpArgs {
 /// busy. If the daemon exits, the wait ends immediately.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
-    require_root("shoal dev up")?;
-    let dirs = args.folders.clone().absolute()?;
+/// Starts the user's rootless cluster in the background, unless a local cluster is running or belongs to root.
+pub(crate) async fn start_if_stopped(client: &Client) -> Result<()> {
+    let Some(DevDirs { state_dir, run_dir }) =
+        local::stopped_cluster().await.filter(|_| find_shoald().is_ok())
+    else {
+        return Ok(());
+    };
+    note("Starting the local cluster; `shoal dev down` stops it.");
+    let daemon = DaemonArgs {
+        folders: DirArgs {
+            state_dir: Some(state_dir),
+            run_dir: Some(run_dir),
+        },
+        ..DaemonArgs::default()
+    };
+    Box::pin(run(client, UpArgs { detach: true, daemon })).await
+}
+
+pub(crate) async fn run(client: &Client, UpArgs { detach, daemon: args }: UpArgs) -> Result<()> {
+    require_linux("shoal dev up")?;
+    let dirs = args.folders.resolve()?;
     // A daemon that was just killed may still be exiting; in that case start a new one.
     while let Some(pid) = daemon::running_pid(&dirs) {
         if wait_for_existing(&dirs, pid).await? {
@@ -98,7 +125,7 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
         folders: &dirs,
         args: &args,
     };
-    if args.detach {
+    if detach {
         up.in_background().await
     } else {
         up.in_foreground().await
@@ -109,11 +136,17 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
 struct Launcher<'a> {
     client: &'a Client,
     folders: &'a DevDirs,
-    args: &'a UpArgs,
+    args: &'a DaemonArgs,
 }
 
 impl Launcher<'_> {
     async fn in_background(&self) -> Result<()> {
+        // The unit has the settings that the user chose for this cluster.
+        if self.args.settings().next().is_none() && unit::start_if_installed(self.folders)? {
+            wait_until_ready(self.folders, None).await?;
+            self.announce().await;
+            return Ok(());
+        }
         let log = self.folders.log();
         let log_offset = std::fs::metadata(&log).map_or(0, |metadata| metadata.len());
         let mut child = daemon::start(self.folders, self.args.flags(), true)?;
@@ -155,6 +188,11 @@ impl Launcher<'_> {
 
     async fn announce(&self) {
         note("The cluster is up: one node, manager and worker, on this machine only.");
+        if ordinary_user().is_some() && DevDirs::of_root().has_cluster() {
+            note(
+                "It runs without root, and has none of the data of `sudo shoal dev up`. Your commands now use this one.",
+            );
+        }
         give_socket_to_caller(self.folders);
         print_host_hint(self.client, self.folders).await;
         // Only warn: the daemon is running, and returning an error would leave it unsupervised.
@@ -170,7 +208,7 @@ fn give_socket_to_caller(dirs: &DevDirs) {
     let Some(user) = std::env::var("SUDO_UID")
         .ok()
         .and_then(|it| it.parse().ok())
-        .filter(|it| *it != 0)
+        .filter(|it| *it != 0 && ordinary_user().is_none())
     else {
         return;
     };
@@ -190,7 +228,7 @@ fn give_socket_to_caller(_dirs: &DevDirs) {}
 /// Prints how to reach this daemon, unless other commands would find it by default.
 async fn print_host_hint(client: &Client, dirs: &DevDirs) {
     let socket = dirs.socket();
-    let is_found = client.host.is_default() && crate::connect::local::cluster_socket().await == socket;
+    let is_found = client.host.is_default() && local::cluster_socket().await == socket;
     if !is_found && client.host.resolve().ok() != Some(Host::Socket(socket.clone())) {
         note(&format!(
             "Other commands reach it with: export SHOAL_HOST=unix://{}",
@@ -223,7 +261,7 @@ async fn warn_if_pools_differ(dirs: &DevDirs, requested: &PoolArgs) -> Result<()
     Ok(())
 }
 
-async fn wait_until_ready(dirs: &DevDirs, mut child: Option<&mut Child>) -> Result<()> {
+pub(super) async fn wait_until_ready(dirs: &DevDirs, mut child: Option<&mut Child>) -> Result<()> {
     let start = Instant::now();
     let host = Host::Socket(dirs.socket());
     loop {

@@ -58,6 +58,8 @@ pub(super) struct Opening {
     pub(super) is_announced: bool,
     /// Whether the stack of another folder will do.
     pub(super) force: bool,
+    /// Whether to start the user's local cluster if none is running.
+    pub(super) starts_cluster: bool,
 }
 
 impl Destination {
@@ -70,7 +72,11 @@ impl Destination {
         let project = has_files
             .then(|| Project::find(&compose, host.to.as_deref()))
             .transpose()?;
-        let cluster = host.for_project(project.as_ref()).await?;
+        let mut cluster = host.for_project(project.as_ref()).await?;
+        if opening.starts_cluster && cluster.name.is_none() {
+            crate::commands::dev::start_if_stopped(client).await?;
+            cluster = host.for_project(project.as_ref()).await?;
+        }
         project
             .iter()
             .try_for_each(|project| host.check_target(project, &cluster))?;

@@ -64,6 +64,7 @@ pub(crate) async fn run(client: &Client, args: DownArgs) -> Result<()> {
 
 pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &DownOptions) -> Result<()> {
     let opening = Opening {
+        starts_cluster: false,
         is_announced: true,
         force: options.force,
     };

@@ -168,6 +168,7 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: Up
     let opening = Opening {
         is_announced: true,
         force: options.force,
+        starts_cluster: true,
     };
     let mut destination = Destination::find(client, project, opening).await?;
     if options.watch {

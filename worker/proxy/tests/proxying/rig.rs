@@ -49,6 +49,7 @@ impl Rig {
                 tasks: vec![task(1, 1)],
             },
             paths: ProxyPaths {
+                namespace: None,
                 program: env!("CARGO_BIN_EXE_shoal-http").into(),
                 sockets: dir.path().join("run"),
                 logs: dir.path().to_owned(),

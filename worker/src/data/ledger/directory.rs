@@ -1,6 +1,6 @@
 //! Examines and marks the directory of a volume or data folder.
 //!
-//! The mark is an attribute in the `trusted` namespace, which only privileged processes can see. A directory has
+//! The mark is an attribute in the `trusted` namespace, which only privileged processes can see, or in `user` on a rootless node. A directory has
 //! one for each name under which it is data, so a renamed copy does not have the original's identity.
 
 use super::entries::key;
@@ -8,6 +8,7 @@ use crate::data::host_paths::PathProbe;
 use rustix::fs::XattrFlags;
 use shoal_core::model::DataId;
 use shoal_core::review::data::is_system_folder;
+use shoal_images::rootless::{is_rootless, mark_prefix};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,29 @@ pub(super) fn write_mark(dir: &Path, name: &str, mark: &Mark) -> io::Result<()> 
     dir.sync_all()
 }
 
+/// Marks a directory, and returns whether it has taken the mark. Fails if data could then be replaced unnoticed although
+/// the directory should accept one.
+///
+/// A host's folder may be on any file system. Without root, one that the user cannot write to holds no container's data.
+pub(super) fn try_mark(dir: &Path, name: &str, mark: &Mark, is_folder: bool) -> io::Result<bool> {
+    let Err(error) = write_mark(dir, name, mark) else {
+        return Ok(true);
+    };
+    let is_excused = match is_rootless() {
+        true => is_folder && rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_err(),
+        false => is_folder || error.kind() == io::ErrorKind::Unsupported,
+    };
+    if is_excused {
+        tracing::warn!(path = %dir.display(), %error, "cannot mark a directory, so only its disk is checked");
+        return Ok(false);
+    }
+    Err(io::Error::other(format!(
+        "cannot mark {} as data, so its loss would go unnoticed: {error}; keep it on a file system with extended \
+         attributes, or mount it read-only",
+        dir.display()
+    )))
+}
+
 /// Writes the identity to a marked file beside a plain volume's `_data`, for [`is_unmarked_copy`].
 pub(super) fn write_label(data: &Path, name: &str, mark: &Mark) -> io::Result<()> {
     let label = data.with_file_name(LABEL_FILE);
@@ -89,5 +113,5 @@ pub(super) fn has_files(dir: &Path) -> bool {
 }
 
 fn attribute(name: &str) -> String {
-    format!("trusted.shoal.{}", key(name))
+    format!("{}{}", mark_prefix(), key(name))
 }

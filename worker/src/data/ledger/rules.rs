@@ -1,8 +1,6 @@
 //! The rules by which data gets, keeps and loses its identity. All functions block.
 
-use super::directory::{
-    Mark, can_hold_data, has_files, is_unmarked_copy, read_mark, write_label, write_mark,
-};
+use super::directory::{Mark, can_hold_data, has_files, is_unmarked_copy, read_mark, try_mark, write_label};
 use super::entries::{Entries, Entry, Proof};
 use super::mounts::{MountFacts, disks_below, is_mounted};
 use super::{DataSurvey, LedgerError};
@@ -366,7 +364,8 @@ impl Ledger {
         let dir = self.dir(at);
         let proof = match probe.on_network {
             true => Proof::Network,
-            false => write_mark(&dir, &at.name, &mark).map_or(Proof::MountPoint, |()| Proof::Mark),
+            false if try_mark(&dir, &at.name, &mark, at.host_folder().is_some())? => Proof::Mark,
+            false => Proof::MountPoint,
         };
         if proof == Proof::Mark && at.host_folder().is_none() {
             write_label(&dir, &at.name, &mark)?;

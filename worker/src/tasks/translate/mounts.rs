@@ -154,6 +154,21 @@ pub(super) fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
     mounts
 }
 
+/// Returns whether a path is part of the host's system, where a container with a user namespace must not act as root. Any
+/// other bind holds the application's files, whose owners must not change.
+fn belongs_to_system(path: &Path) -> bool {
+    const TREES: [&str; 7] = [
+        "/bin",
+        "/etc",
+        "/run",
+        "/sbin",
+        "/usr/bin",
+        "/usr/sbin",
+        "/var/run",
+    ];
+    shoal_core::review::data::is_system_folder(path) || TREES.iter().any(|tree| path.starts_with(tree))
+}
+
 fn translate_mount(id: &ContainerId, task: &AssignedTask, index: usize, mount: &model::Mount) -> Mount {
     let model::Mount {
         source,
@@ -176,10 +191,12 @@ fn translate_mount(id: &ContainerId, task: &AssignedTask, index: usize, mount: &
                 BindRecursive::Disabled => Some("bind-recursive=disabled".to_owned()),
                 BindRecursive::Writable => Some("bind-recursive=writable".to_owned()),
             };
+            let is_mapped = task.spec.container.has_private_users() && !belongs_to_system(Path::new(path));
+            let idmap = is_mapped.then(|| shoal_agent_runtime::IDMAP.to_owned());
             (
                 MountKind::Bind,
                 path.clone(),
-                propagation.into_iter().chain(submounts).collect(),
+                propagation.into_iter().chain(submounts).chain(idmap).collect(),
             )
         }
         MountSource::Volume {

@@ -72,6 +72,7 @@ async fn measure(dir: &Path, programs: &Path) -> Outcome<()> {
 
 async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome<()> {
     let runtime = Runtime::open(RuntimeConfig {
+        delegated_cgroup: None,
         state_dir: dir.join("state"),
         run_dir: dir.join("run"),
         logs_dir: dir.join("logs"),

@@ -50,6 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 async fn measure(dir: &Path, programs: &Path, image: &Path) -> Result<(), Box<dyn Error>> {
     let run_dir = dir.join("run");
     let runtime = Runtime::open(RuntimeConfig {
+        delegated_cgroup: None,
         state_dir: dir.join("state"),
         run_dir: run_dir.clone(),
         logs_dir: dir.join("logs"),
