@@ -51,6 +51,7 @@ mod short_names;
 pub(crate) mod stack;
 pub(crate) mod stats;
 mod status;
+mod support;
 pub(crate) mod system;
 pub(crate) mod token;
 pub(crate) mod top;

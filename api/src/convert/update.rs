@@ -7,7 +7,11 @@ use super::Malformed;
 use crate::v1;
 use shoal_core::{
     model::{ClusterSpec, ServiceSpec},
-    store::{ENTRY_VERSION, format::older_clients},
+    plan::upgrade,
+    store::{
+        ENTRY_VERSION,
+        format::{ISOLATION, older_clients},
+    },
 };
 
 impl v1::UpdateServiceRequest {
@@ -75,6 +79,18 @@ impl v1::UpdateClusterRequest {
         let mut spec = ClusterSpec::try_from(given)?;
         older_clients::complete_cluster(&mut spec, stored, self.known_format);
         Ok(spec)
+    }
+}
+
+impl v1::VersionResponse {
+    /// Checks that the cluster can store a private user namespace. A client must ask before it sends one, because a leader of
+    /// release 0.3 would drop the field and run the container with the host's users.
+    pub fn check_user_namespaces(&self) -> Result<(), tonic::Status> {
+        if self.entry_format >= ISOLATION {
+            return Ok(());
+        }
+        let rejection = upgrade::unsupported(self.entry_format, "private user namespaces");
+        Err(super::status(super::refusal_details(rejection)))
     }
 }
 

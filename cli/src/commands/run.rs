@@ -132,6 +132,7 @@ async fn create_container(
     }
     let (name, image) = (spec.name.clone(), spec.task.container.image.clone());
     let connection = client.connect().await?;
+    super::support::check(&connection, &[&spec]).await?;
     let has_ingress_port = spec.ports.iter().any(|port| port.mode == PortMode::Ingress);
     if has_ingress_port && connection.is_worker().await {
         note("shoal: a worker publishes ports only on itself, not on all nodes.");

@@ -74,4 +74,4 @@ pub(crate) const PAYLOAD_VARIABLES: u32 = 19;
 /// Maintenance, error pages, alerts for Discord and Teams, kills for memory, and the service that fills a disk.
 pub(crate) const ON_CALL: u32 = 19;
 /// User namespaces, the default limit on processes, and quotas.
-pub(crate) const ISOLATION: u32 = 19;
+pub const ISOLATION: u32 = 19;

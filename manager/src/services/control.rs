@@ -507,6 +507,7 @@ impl Control for ControlService {
             arch: std::env::consts::ARCH.to_owned(),
             kernel: self.info.kernel.clone(),
             node_id: self.info.node.to_string(),
+            entry_format: self.handle.view().version(),
         }))
     }
 }

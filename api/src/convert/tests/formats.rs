@@ -178,3 +178,14 @@ fn an_update_by_the_last_release_keeps_every_newer_field() {
         }
     }
 }
+
+#[test]
+fn clients_send_no_user_namespace_to_a_cluster_that_could_drop_it() {
+    for (entry_format, is_supported) in [(0, false), (PREVIOUS_RELEASE, false), (ENTRY_VERSION, true)] {
+        let version = v1::VersionResponse {
+            entry_format,
+            ..v1::VersionResponse::default()
+        };
+        assert_eq!(version.check_user_namespaces().is_ok(), is_supported);
+    }
+}

@@ -55,6 +55,7 @@ pub(crate) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
     let env = args.lists.read_env_files()?;
     let spec = build_spec(args, env, &local_env).map_err(usage)?;
     let connection = client.connect().await?;
+    crate::commands::support::check(&connection, &[&spec]).await?;
     if with_registry_auth {
         registry_login::send_to_cluster(&connection, [(spec.name.clone(), &spec)]).await?;
     }

@@ -85,6 +85,7 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         id = current.id.to_string();
         warnings = args.lists.unmatched(&current.spec);
         let spec = apply_flags(args.clone(), current.spec, &local_env).map_err(usage)?;
+        crate::commands::support::check(&connection, &[&spec]).await?;
         if args.with_registry_auth {
             registry_login::send_to_cluster(&connection, [(spec.name.clone(), &spec)]).await?;
         }

@@ -212,6 +212,7 @@ pub(super) async fn apply(
         mut review,
     } = prepare(&connection, &args, &mut loaded, &mut spec).await?;
     let stack = spec.name.clone();
+    crate::commands::support::check(&connection, &Vec::from_iter(spec.services.values())).await?;
     // `--plan` must change nothing, including the credentials stored in the cluster.
     if args.with_registry_auth && !args.plan {
         let services = spec
