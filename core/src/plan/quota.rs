@@ -143,7 +143,7 @@ pub(crate) fn services<'a>(view: &'a StoreView, stack: &str) -> impl Iterator<It
 /// Returns the number of replicas that count for a service, including its canaries.
 pub(crate) fn replicas(view: &StoreView, service: &Service) -> u64 {
     let count = match service.spec.mode {
-        _ if service.is_stopped() => return 0,
+        _ if service.is_stopped() && service.automation.job.active_run().is_none() => 0,
         // A request must always be able to wake a service that is scaled to zero.
         Mode::Replicated { replicas } => replicas
             .max(service.spec.automation.autoscale.is_some().into())

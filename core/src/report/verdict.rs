@@ -196,3 +196,21 @@ fn state_label(state: TaskState) -> &'static str {
         TaskState::Orphaned => "Orphaned",
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backups_most_severe_fault_decides() {
+        let mut status = BackupStatus::default();
+        assert_eq!(of_backup(&status).label, "No backup");
+        status.late = true;
+        assert_eq!(of_backup(&status).tone, Tone::Warn);
+        status.stalled = true;
+        assert_eq!(
+            of_backup(&status),
+            without_counts(Tone::Bad, "Store not responding")
+        );
+    }
+}

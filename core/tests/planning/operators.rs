@@ -1,5 +1,10 @@
 //! Tests that an operator reaches neither another stack nor a host, by any field and any request.
 
+#[path = "operators/quotas.rs"]
+mod quotas;
+#[path = "operators/user_namespaces.rs"]
+mod user_namespaces;
+
 use super::world::{self, World};
 use shoal_core::{
     model::*,

@@ -722,6 +722,7 @@ pub(crate) fn node(ids: &mut IdGen, hostname: &str) -> (Node, NodeDescription) {
             userspace: false,
         }),
         model_version: ENTRY_VERSION,
+        user_namespaces: Some(Default::default()),
         ..NodeDescription::default()
     };
     (node, description)

@@ -56,7 +56,7 @@ pub(super) fn request(view: &StoreView, rng: &mut Rng) -> Option<Request> {
     })
 }
 
-fn create_operator() -> Request {
+pub(super) fn create_operator() -> Request {
     Request::ChangeUser(UserChange::Set {
         name: OPERATOR_NAME.to_owned(),
         rights: UserRights {

@@ -10,10 +10,14 @@ mod volumes;
 pub(super) use project::{BAD_IMAGE, DURATION_VARIABLE, RENAMED_SUFFIX, STACK_PREFIX};
 pub(super) use runner::{DiskAction, VolumeRunner};
 
-use crate::{administrator::OPERATOR_NAME, rng::Rng};
+use crate::{
+    administrator::{OPERATOR_NAME, create_operator},
+    client::random_u32,
+    rng::Rng,
+};
 use project::Project;
 use shoal_core::{
-    model::{IdGen, Labels, PayloadKind, PayloadSpec, Service},
+    model::{Bytes, IdGen, Labels, PayloadKind, PayloadSpec, Quota, Service},
     plan::autoscaler,
     request::{AutomationChange, JobAction, Request, RoutingChange, UpdateTarget},
     store::StoreView,
@@ -39,14 +43,23 @@ impl Operator {
 
     /// Returns the next request. If the cluster has a user for the stacks, some requests have only that user's rights.
     pub(super) fn next(&self, view: &StoreView, ids: &mut IdGen, rng: &mut Rng) -> Option<Request> {
+        // Quotas bind only that user.
+        let has_quotas = view
+            .cluster()
+            .is_some_and(|cluster| !cluster.status.quotas.is_empty());
+        if has_quotas && view.user(OPERATOR_NAME).is_none() {
+            return Some(create_operator());
+        }
         let request = self.choose(view, ids, rng)?;
-        Some(match view.user(OPERATOR_NAME).is_some() && rng.chance(300) {
-            true => Request::AsUser {
-                name: OPERATOR_NAME.to_owned(),
-                request: Box::new(request),
+        Some(
+            match view.user(OPERATOR_NAME).is_some() && rng.chance(if has_quotas { 500 } else { 300 }) {
+                true => Request::AsUser {
+                    name: OPERATOR_NAME.to_owned(),
+                    request: Box::new(request),
+                },
+                false => request,
             },
-            false => request,
-        })
+        )
     }
 
     fn choose(&self, view: &StoreView, ids: &mut IdGen, rng: &mut Rng) -> Option<Request> {
@@ -78,7 +91,11 @@ impl Operator {
                     }),
             })),
             28..50 => volumes::request(view, ids, rng),
-            50..80 => {
+            50..53 => Some(quota_request(reference, rng)),
+            53..55 => Some(Request::ScaleServices {
+                scales: vec![(scalable(&services, rng)?, random_u32(rng, 1, 5))],
+            }),
+            55..80 => {
                 let automated = services
                     .iter()
                     .filter(|it| it.is_scheduled() || !it.spec.routing.routes.is_empty());
@@ -178,6 +195,28 @@ fn update_request(service: &Arc<Service>, rng: &mut Rng) -> Option<Request> {
     })
 }
 
+/// Sets a quota near the size of a stack, or removes it.
+fn quota_request(stack: String, rng: &mut Rng) -> Request {
+    let quota = Quota {
+        memory: rng.chance(500).then(|| Bytes(rng.between(2, 10) << 26)),
+        replicas: Some(random_u32(rng, 3, 9)),
+        // CPUs are counted as memory is.
+        cpu: None,
+    };
+    let change = rng.chance(850).then_some(quota);
+    Request::ChangeQuota { stack, change }
+}
+
+/// Returns the name of a routed service. The others have data or placement rules that need a single replica.
+fn scalable(services: &[&Arc<Service>], rng: &mut Rng) -> Option<String> {
+    let routed = Vec::from_iter(
+        services
+            .iter()
+            .filter(|service| !service.spec.routing.routes.is_empty()),
+    );
+    Some(rng.pick(&routed)?.spec.name.clone())
+}
+
 /// Changes the config of a stack, which updates its users, or creates or removes an unused one.
 fn payload_request(view: &StoreView, rng: &mut Rng) -> Request {
     let (kind, name) = (PayloadKind::Config, "unused".to_owned());
@@ -211,6 +250,10 @@ fn cluster_request(view: &StoreView, rng: &mut Rng) -> Option<Request> {
     let cluster = view.cluster()?;
     let mut spec = cluster.spec.clone();
     spec.task_history_limit = *rng.pick(&[0, 1, 5])?;
+    spec.default_pids_limit = *rng.pick(&[None, None, Some(100)])?;
+    // A task whose data is on a node without user namespaces would wait for good.
+    let mut workers = view.nodes().filter(|node| node.description.is_some());
+    spec.operator_userns = rng.chance(500) && workers.all(|node| node.user_namespace_obstacle().is_none());
     Some(Request::UpdateCluster {
         version: cluster.meta.version,
         spec,

@@ -5,6 +5,7 @@
 
 pub(super) mod placement;
 pub(super) mod plan;
+pub(super) mod quotas;
 pub(super) mod restarts;
 pub(super) mod writers;
 

@@ -118,6 +118,7 @@ impl Worker {
                 engine_version: "0.1.0".to_owned(),
                 engine_labels: labels,
                 model_version: shoal_core::store::ENTRY_VERSION,
+                user_namespaces: Some(Default::default()),
                 volumes: ["data".to_owned()].into(),
                 encryption: Some(NodeEncryption {
                     key: PublicKey([7; 32]),
@@ -210,6 +211,7 @@ impl Worker {
     /// Restarts the process with the release whose newest format is given.
     pub(super) fn install(&mut self, format: u32) {
         self.description.model_version = format;
+        self.description.user_namespaces = (!self.is_outdated()).then(Default::default);
         self.restart();
     }
 

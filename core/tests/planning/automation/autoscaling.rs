@@ -12,6 +12,8 @@ struct Rig {
     autoscaler: Autoscaler,
     counters: LoadSample,
     has_samples: bool,
+    /// The autoscaled service.
+    name: &'static str,
 }
 
 impl Rig {
@@ -34,6 +36,7 @@ impl Rig {
             autoscaler: Autoscaler::default(),
             counters: LoadSample::default(),
             has_samples: true,
+            name: "web",
         }
     }
 
@@ -59,14 +62,16 @@ impl Rig {
                 .evaluate(self.world.view(), samples, self.world.now)
             {
                 run(&mut self.world, &Request::ChangeAutomation(change));
-                counts.extend(service(&self.world, "web").spec.mode.replicas());
+                counts.extend(service(&self.world, self.name).spec.mode.replicas());
             }
         }
         counts
     }
 
     fn explanation(&self) -> &str {
-        self.autoscaler.explain(&service(&self.world, "web").id).unwrap()
+        self.autoscaler
+            .explain(&service(&self.world, self.name).id)
+            .unwrap()
     }
 }
 
@@ -203,4 +208,45 @@ fn the_update_of_a_sleeping_service_s_sidecar_ends() {
     let wake = autoscaler::wake(&service(&rig.world, "web")).unwrap();
     run(&mut rig.world, &Request::ChangeAutomation(wake));
     assert_eq!(spread(&rig.world, "side"), [1]);
+}
+
+#[test]
+fn growth_stops_at_the_quota_of_the_stack() {
+    let mut rig = Rig::new(1, 1);
+    let spec = service(&rig.world, "web").spec.clone();
+    let reference = "web".to_owned();
+    run(&mut rig.world, &Request::RemoveService { reference });
+    rig.name = "shop_web";
+    let spec = ServiceSpec {
+        name: rig.name.to_owned(),
+        labels: [(STACK_LABEL.to_owned(), "shop".to_owned())].into(),
+        ..spec
+    };
+    run(&mut rig.world, &Request::CreateService { spec });
+    let quota = |replicas| Request::ChangeQuota {
+        stack: "shop".to_owned(),
+        change: Some(Quota {
+            replicas: Some(replicas),
+            ..Quota::default()
+        }),
+    };
+    run(&mut rig.world, &quota(3));
+    assert_eq!(rig.load(60, 0, 900), [3]);
+    assert!(
+        rig.explanation()
+            .contains("quota for replicas stops it at 3 replicas"),
+        "{}",
+        rig.explanation()
+    );
+    assert_eq!(rig.autoscaler.held_by_quotas().len(), 1);
+    let beyond = shoal_core::request::AutomationChange::Scale {
+        service: service(&rig.world, rig.name).id.clone(),
+        from: 3,
+        to: 4,
+        reason: String::new(),
+    };
+    rig.world.request(&Request::ChangeAutomation(beyond)).unwrap_err();
+    run(&mut rig.world, &quota(20));
+    assert_eq!(rig.load(60, 0, 900), [7, 9]);
+    assert!(rig.autoscaler.held_by_quotas().is_empty());
 }

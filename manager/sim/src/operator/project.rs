@@ -5,7 +5,7 @@
 use crate::{client::random_u32, rng::Rng};
 use shoal_core::{
     model::{
-        Affinity, AutomationSpec, AutoscaleSpec, CanarySpec, ContainerSpec, CronSchedule, Dependency,
+        Affinity, AutomationSpec, AutoscaleSpec, Bytes, CanarySpec, ContainerSpec, CronSchedule, Dependency,
         EndpointMode, FailureAction, JobSchedule, Labels, Mode, Mount, MountSource, NetworkMode, Overlap,
         PayloadKind, PayloadSpec, PayloadUse, Placement, Preference, Resources, RestartCondition,
         RestartPolicy, RoutingSpec, ServiceSpec, StackPayload, StackSpec, StartCondition, TaskSpec,
@@ -94,6 +94,11 @@ impl Project {
             if rng.chance(600) {
                 image.clone_into(&mut spec.task.container.image);
             }
+            spec.task.container.limits.memory = match spec.task.container.image.as_str() {
+                "busybox:2" => Some(Bytes(128 << 20)),
+                "busybox:3" => None,
+                _ => Some(Bytes(64 << 20)),
+            };
             // No other service refers to the last one.
             let mounts = &mut spec.task.container.mounts;
             let may_change = part + 1 == self.services.len() && !mounts.is_empty();

@@ -147,7 +147,8 @@ impl World {
     ) {
         if let Ok(response) = &result {
             if let Some(states) = self.history.around(&operation.id) {
-                self.check(promises::plan::check(states, &operation.request, response));
+                let result = promises::plan::check(states, &operation.request, response);
+                self.check(result.and(promises::quotas::check(states, &operation.request)));
             }
             let acknowledged = self.history.acknowledge(&operation.id);
             self.check(acknowledged);

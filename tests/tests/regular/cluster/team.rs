@@ -1,4 +1,4 @@
-//! An operator's work from another machine with a token, and what the audit log records of it.
+//! An operator's work from another machine with a token, what the audit log records of it, and its quota.
 
 use super::{cluster, finish};
 use anyhow::{Context, Result, ensure};
@@ -82,6 +82,62 @@ fn an_operator_works_in_one_stack_until_removed() -> Result<()> {
         ensure!(log.lines().any(|it| it == line), "{line} is not in {log}");
     }
     ensure!(!log.contains("hunter2") && !log.contains(token.trim()), "{log}");
+    laptop.finish_bare()?;
+    finish(hosts)
+}
+
+#[test]
+fn a_quota_binds_an_operator_and_the_default_limit_reaches_a_running_task() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let admin = |line: &str| hosts[0].shoal(&Vec::from_iter(line.split(' ')));
+    admin("user create ci --role operator --stack shop")?;
+    admin("stack quota set shop --memory 100M --replicas 5")?;
+    let token = admin("token create --user ci --expires 1d")?;
+    let address = admin("node inspect self --format {{.ManagerStatus.Addr}}")?;
+    let laptop = lan.client("laptop")?;
+    let expect = |line: &str, succeeds: bool, text: &str| {
+        let mut command = laptop.shoal_command(&Vec::from_iter(line.split(' ')));
+        let output = command
+            .env("SHOAL_TOKEN", &token)
+            .env("SHOAL_HOST", address.trim())
+            .output()?;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(
+            output.status.success() == succeeds && printed.contains(text),
+            "{line}: {printed}"
+        );
+        Ok(())
+    };
+    let deploy = format!("stack deploy -c {FILE} shop");
+    let file = "services: {web: {image: 'busybox:1', command: [sleep, '100000'], stop_signal: SIGKILL, mem_limit: 64M}}";
+    laptop.write_file(FILE, file.replace(", mem_limit: 64M", ""))?;
+    expect(&deploy, false, "deploy.resources.limits.memory")?;
+    laptop.write_file(FILE, file)?;
+    expect(&deploy, true, "Creating service shop_web")?;
+    expect(
+        "service scale shop_web=2",
+        false,
+        "64MiB in use, 128MiB asked for, 100MiB allowed",
+    )?;
+    expect("stack quota ls", true, "64MiB / 100MiB")?;
+    expect("stack quota rm shop", false, "needs the role admin")?;
+    admin("stack quota set shop --memory 32M")?;
+    expect("status", false, "quota-exceeded")?;
+    admin("stack quota rm shop")?;
+
+    let script = "cat /sys/fs/cgroup/pids.max /sys/fs/cgroup/pids/pids.max 2>/dev/null; true";
+    let limit = || hosts[0].shoal(&["exec", "shop_web.1", "sh", "-c", script]);
+    ensure!(limit()?.trim() == "8192", "{:?}", limit());
+    admin("cluster update --default-pids-limit 500")?;
+    until("the new limit", WAIT_TIMEOUT, || {
+        ensure!(limit()?.trim() == "500");
+        Ok(())
+    })?;
+    ensure!(
+        admin("service ps -q shop_web")?.lines().count() == 1,
+        "the task was replaced"
+    );
     laptop.finish_bare()?;
     finish(hosts)
 }

@@ -10,6 +10,7 @@ mod model;
 mod operator;
 mod outages;
 mod project;
+mod quotas;
 mod records;
 mod refactoring;
 mod steps;

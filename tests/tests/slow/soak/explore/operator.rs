@@ -161,6 +161,7 @@ impl<'a> Operator<'a> {
             Action::Scale(replicas) => self.scale(role, service, replicas),
             Action::StopAndStart => self.stop_and_start(role, service),
             Action::Maintain => self.maintain(role),
+            Action::ExceedQuota => self.exceed_quota(role, service),
             Action::Prune => self.prune(role),
             Action::Backup(consistency) => self.back_up(role, service, consistency),
             Action::Restore(kind) => self.restore(role, service, kind),

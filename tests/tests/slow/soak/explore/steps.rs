@@ -40,6 +40,8 @@ pub(super) enum Action {
     StopAndStart,
     /// Turns the stack's maintenance on and off.
     Maintain,
+    /// Sets a quota below the size of the stack, tries to scale a service up as the operator, and removes the quota.
+    ExceedQuota,
     Prune,
     /// Backs up with this `--consistency`.
     Backup(&'static str),
@@ -111,7 +113,7 @@ enum Target {
 
 /// Each action with its name in a script, its target and its relative frequency. A second row for an action favours some
 /// of its targets.
-const ACTIONS: [(Action, &str, Target, usize); 39] = [
+const ACTIONS: [(Action, &str, Target, usize); 40] = [
     (Action::Deploy(Edit::Nothing), "deploy", Target::Nothing, 2),
     (Action::Deploy(Edit::Variable), "edit-variable", Target::Any, 2),
     (Action::Deploy(Edit::File), "edit-file", Target::Any, 4),
@@ -146,6 +148,7 @@ const ACTIONS: [(Action, &str, Target, usize); 39] = [
     (Action::Scale(3), "scale-to-3", Target::Stateless, 2),
     (Action::StopAndStart, "stop-and-start", Target::Any, 2),
     (Action::Maintain, "maintain", Target::Nothing, 2),
+    (Action::ExceedQuota, "exceed-quota", Target::Any, 2),
     (Action::Prune, "prune", Target::Nothing, 3),
     (Action::Backup("pause"), "backup", Target::Stateful, 2),
     (Action::Backup("stop"), "backup-stopped", Target::Stateful, 1),
@@ -228,6 +231,7 @@ impl Action {
         matches!(
             self,
             Self::Prune
+                | Self::ExceedQuota
                 | Self::Backup(_)
                 | Self::Restore(_)
                 | Self::Move
