@@ -43,7 +43,7 @@ demo: demo-programs
 	$(CARGO) xtask image --demo
 	PROGRAMS="$(DEMO_PROGRAMS)" xtask/scripts/demo
 
-# Deploys a stack on a one-node cluster, then kills the daemon.
+# Deploys a stack on a one-node cluster, then kills the daemon. Needs no root once `make setup` has run.
 demo-dev: demo-programs
 	$(CARGO) xtask image
 	PROGRAMS="$$(realpath "$(DEMO_PROGRAMS)")" xtask/scripts/demo-dev

@@ -119,6 +119,10 @@ pub(crate) struct NodeStatus {
 pub enum RolesError {
     #[error("the address to advertise cannot be used")]
     Address(#[from] crate::interfaces::AddressError),
+    #[error(
+        "a daemon without root cannot be part of a cluster with other nodes: install shoald.service on this machine instead"
+    )]
+    Rootless,
     #[error("this node already belongs to cluster {cluster}")]
     Member { cluster: ClusterId },
     #[error("this node is already joining or creating a cluster")]
@@ -368,6 +372,9 @@ impl Roles {
 
     /// Joins an existing cluster and waits until the node is ready.
     pub(crate) async fn join(self: &Arc<Self>, spec: JoinSpec) -> Result<Membership, RolesError> {
+        if shoal_images::rootless::is_rootless() {
+            return Err(RolesError::Rootless);
+        }
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
         let (identity, listener) = match running.as_ref().and_then(RunningRoles::implicit_cluster) {
             Some(view) => Box::pin(self.join_from_implicit(&mut running, &view, spec)).await?,

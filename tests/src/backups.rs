@@ -13,7 +13,7 @@ pub const STORE_PASSWORD: &str = "correct horse";
 pub fn folder_store(hosts: &[Host]) -> Result<PathBuf> {
     let (manager, others) = hosts.split_first().context("no host")?;
     let shared = manager.dir().join("shared");
-    std::fs::create_dir(&shared)?;
+    manager.administer(&format!("mkdir {}", shared.display()))?;
     others.iter().try_for_each(|host| host.mount_shared(&shared))?;
     let store = shared.join("store");
     manager.write_file("/root/password", STORE_PASSWORD)?;

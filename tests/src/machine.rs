@@ -160,11 +160,16 @@ impl Machine {
 
     /// Runs a shell script as root, which must succeed, and returns its trimmed output.
     pub fn run(&self, script: &str) -> Result<String> {
-        let mut command = self.ssh();
+        self.run_as("root", script)
+    }
+
+    /// Runs a shell script in a login session of a user who has root's SSH key, and returns its trimmed output.
+    pub fn run_as(&self, user: &str, script: &str) -> Result<String> {
+        let mut command = self.ssh_as(user);
         command.arg(format!("set -e; {script}")).stdin(Stdio::null());
         self.switch
             .inside(|| output(&mut command))?
-            .with_context(|| format!("{}: {script}", self.name))
+            .with_context(|| format!("{user}@{}: {script}", self.name))
     }
 
     /// Runs a script with a file of the test as its input. The file travels on a disk, because emulated ciphers take minutes.
@@ -180,6 +185,10 @@ impl Machine {
     }
 
     fn ssh(&self) -> Command {
+        self.ssh_as("root")
+    }
+
+    fn ssh_as(&self, user: &str) -> Command {
         let options = "BatchMode=yes StrictHostKeyChecking=no UserKnownHostsFile=/dev/null LogLevel=error ConnectTimeout=30 \
                        ServerAliveInterval=10 ControlMaster=auto ControlPersist=600 KexAlgorithms=curve25519-sha256";
         let mut command = Command::new("ssh");
@@ -188,8 +197,8 @@ impl Machine {
             .arg("-i")
             .arg(self.system.image().join("key"))
             .arg("-S")
-            .arg(self.dir.path().join("ssh"));
-        command.args(["-F", "none", "-l", "root", &self.address]);
+            .arg(self.dir.path().join(format!("ssh-{user}")));
+        command.args(["-F", "none", "-l", user, &self.address]);
         command
     }
 }

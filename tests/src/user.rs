@@ -27,7 +27,7 @@ shift
 printf 'root:x:0:0::/root:/bin/sh\nme:x:%s:%s::/home/me:/bin/sh\n' "$id" "$id" >/etc/passwd
 printf 'root:x:0:\nme:x:%s:\n' "$id" >/etc/group
 echo me:200000:65536 | tee /etc/subuid >/etc/subgid
-install -d -m 700 -o "$id" -g "$id" /home/me /run/shoal "/run/user/$id"
+install -d -m 700 -o "$id" -g "$id" /home/me /root /srv /run/shoal "/run/user/$id"
 for dir; do
     while dir=$(dirname "$dir") && [ "$dir" != / ]; do [ ! -w "$dir" ] || chmod o+x "$dir"; done
 done
@@ -35,6 +35,7 @@ mknod -m 666 /run/tun c 10 200
 mount --bind /run/tun /dev/net/tun
 mkdir /run/proc
 mount -t proc proc /run/proc
+mount --make-rshared /
 "#;
 
 /// Whether the user may manage a cgroup.
@@ -113,6 +114,20 @@ pub(crate) fn give_to_user(path: &Path) -> Result<()> {
 }
 
 impl Host {
+    /// Runs a shell script as root, which must succeed. What it creates in `/srv` or `dir()` belongs to the host's user.
+    pub fn administer(&self, script: &str) -> Result<()> {
+        let mut script = script.to_owned();
+        if self.is_rootless() {
+            script += &format!(
+                "\nchown -RP --from=0 {USER_ID}:{USER_ID} /srv {}",
+                self.dir().display()
+            );
+        }
+        let output = self.root_command("sh").args(["-ec", &script]).output()?;
+        ensure!(output.status.success(), "{script}: {output:?}");
+        Ok(())
+    }
+
     /// Prepares a boot of the host for its user, if it has one.
     pub(crate) fn admit_user(&self) -> Result<()> {
         if !self.is_rootless() {

@@ -419,12 +419,11 @@ fn describe_changes(
     description: &watch::Sender<NodeDescription>,
 ) -> (watch::Receiver<PortConflicts>, AbortOnDropHandle<()>) {
     let (ports, taken) = watch::channel(PortConflicts::default());
-    // Start from the devices already in the description, so that they are not reported as gone before the
-    // first poll.
-    let (host, host_state) = watch::channel(HostState {
-        problems: Vec::new(),
-        devices: description.borrow().devices.clone(),
-    });
+    // Start from the description, so that its problems and devices are not reported as gone before the first poll.
+    let NodeDescription {
+        problems, devices, ..
+    } = description.borrow().clone();
+    let (host, host_state) = watch::channel(HostState { problems, devices });
     let watching = watch_host(runtime.clone(), disk_problem, host);
     let watching_volumes = volumes::watch_volumes(runtime.clone(), description.clone());
     let watching_plugins = volumes::watch_plugins(runtime.clone(), description.clone());
@@ -460,7 +459,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         engine_labels: config.labels.clone(),
         address: config.address.clone(),
         routes: Vec::new(),
-        problems: Vec::new(),
+        problems: crate::network::host_problems(runtime).await,
         volumes: on_disk.volumes,
         data: on_disk.data,
         released_data: on_disk.released,

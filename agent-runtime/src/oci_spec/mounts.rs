@@ -11,7 +11,7 @@ use shoal_run_dir::request::{Bind, IDMAP, Propagation};
 
 use super::{Inputs, SpecError};
 use crate::container::mount::{Mount, MountKind};
-use crate::container::spec::ContainerSpec;
+use crate::container::spec::{ContainerSpec, Network};
 use crate::host::CgroupVersion;
 
 /// Mount point of shared memory.
@@ -279,6 +279,13 @@ fn default_mounts(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
         ),
         match inputs.spec.privileged {
             true => mount("/sys", "sysfs", "sysfs", &base),
+            // Only the owner of a network namespace may mount its sysfs.
+            false if inputs.host.rootless && inputs.spec.network == Network::Host => mount(
+                "/sys",
+                "bind",
+                "/sys",
+                &["rbind", "rro", "nosuid", "noexec", "nodev"],
+            ),
             false => mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", "ro"]),
         },
     ];

@@ -230,13 +230,17 @@ pub(super) fn require_controller(host: &HostFacts, field: &str, controller: &str
     if host.cgroups.has(controller) {
         return Ok(());
     }
-    Err(SpecError::new(
-        field,
-        format!(
-            "this host has no {controller} controller mounted, so the limit cannot be enforced; mount \
-             the controller or remove the limit"
+    let (state, remedy) = match host.rootless {
+        true => (
+            "delegated to you",
+            format!("add Delegate={controller} to user@.service"),
         ),
-    ))
+        false => ("mounted", "mount the controller".to_owned()),
+    };
+    let message = format!(
+        "this host has no {controller} controller {state}, so the limit cannot be enforced; {remedy} or remove the limit"
+    );
+    Err(SpecError::new(field, message))
 }
 
 /// Converts ulimits to rlimits with the kernel's resource numbers.

@@ -19,7 +19,7 @@ pub(super) fn check(inputs: &Inputs<'_>) -> Result<(), SpecError> {
             "add only the capabilities and devices that it needs",
         ),
         (
-            spec.network == Network::Host,
+            spec.network == Network::Host && !host.rootless,
             "network",
             "publish its ports instead",
         ),

@@ -33,7 +33,7 @@ impl DevDirs {
         let sessions = absolute("XDG_RUNTIME_DIR")
             .into_iter()
             .chain([format!("/run/user/{uid}").into()]);
-        let run = sessions.into_iter().find(|dir| owner(dir) == Some(uid));
+        let run = sessions.into_iter().find(|dir| belongs_to_user(dir));
         Some(Self {
             state_dir: in_home("XDG_DATA_HOME", ".local/share")?.join("shoal-dev"),
             run_dir: run
@@ -78,12 +78,15 @@ pub(crate) fn ordinary_user() -> Option<u32> {
     None
 }
 
+/// Returns whether this user owns a file.
 #[cfg(unix)]
-fn owner(path: &std::path::Path) -> Option<u32> {
-    Some(std::os::unix::fs::MetadataExt::uid(&path.metadata().ok()?))
+pub(crate) fn belongs_to_user(path: &std::path::Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    path.metadata()
+        .is_ok_and(|found| Some(found.uid()) == ordinary_user())
 }
 
 #[cfg(not(unix))]
-fn owner(_path: &std::path::Path) -> Option<u32> {
-    None
+pub(crate) fn belongs_to_user(_path: &std::path::Path) -> bool {
+    false
 }

@@ -1,6 +1,9 @@
 //! Chooses between this machine's installed daemon and that of `dev up`, which is the user's own or else root's.
 
-use super::{Connection, Host, SOCKET, dev_dirs::DevDirs};
+use super::{
+    Connection, Host, SOCKET,
+    dev_dirs::{DevDirs, belongs_to_user},
+};
 use shoal_api::v1;
 use std::{
     env, fs, io,
@@ -42,22 +45,25 @@ pub(crate) async fn stopped_cluster() -> Option<DevDirs> {
         return is_stopped.then_some(dirs);
     }
     // The package's daemon runs on many laptops without being in a cluster.
-    let has_other =
-        DevDirs::of_root().with_variables().has_cluster() || (path.exists() && !is_unused(&path).await);
+    let has_other = DevDirs::of_root().has_cluster() || (path.exists() && !is_unused(&path).await);
     (!has_other).then_some(dirs)
 }
 
 /// Returns the user's rootless cluster, if one has been created.
 fn own_cluster() -> Option<DevDirs> {
     let dirs = DevDirs::of_user()?.with_variables();
-    (dirs.state_dir.join("tag").exists() || dirs.socket().exists()).then_some(dirs)
+    // A start that has failed leaves this directory empty.
+    let has_log = fs::read_dir(dirs.state_dir.join("raft")).is_ok_and(|mut entries| entries.next().is_some());
+    (has_log || dirs.socket().exists()).then_some(dirs)
 }
 
 /// Returns the socket of `dev up`. That of the user's own cluster counts even while it is stopped, so that a command does
-/// not reach other data after a reboot.
+/// not reach other data after a reboot, unless the user has since started root's with sudo.
 fn dev_socket() -> Option<PathBuf> {
-    let of_root = || Some(DevDirs::of_root().socket()).filter(|socket| socket.exists());
-    own_cluster().map(|dirs| dirs.socket()).or_else(of_root)
+    let of_root = Some(DevDirs::of_root().socket()).filter(|socket| socket.exists());
+    let is_given = of_root.as_deref().is_some_and(belongs_to_user);
+    let own = own_cluster().map(|dirs| dirs.socket());
+    own.filter(|socket| socket.exists() || !is_given).or(of_root)
 }
 
 /// Returns whether a daemon is in no cluster, or closed to this user.

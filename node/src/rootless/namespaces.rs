@@ -7,21 +7,23 @@ use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use shoal_overlay_net::namespace::Namespace;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// Returns a process in the cluster's namespaces: the holder, or else a shim or helper that has outlived it.
 pub(super) fn find_member(files: &Files) -> Option<OwnedFd> {
     let own_pids = fs::read_link("/proc/self/ns/pid").ok();
+    let identify = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     let as_member = |pid: Pid| {
         // Open it first, so that a reused PID cannot pass the checks for another process.
         let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
         let directory = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
-        let network = directory
-            .join("root")
-            .join(files.network().strip_prefix("/").ok()?);
+        let theirs = Files(directory.join("root").join(files.0.strip_prefix("/").ok()?));
         let is_container = fs::read_link(directory.join("ns/pid")).ok() != own_pids;
-        (!is_container && Namespace::open(&network).is_ok()).then_some(process)
+        // In another mount namespace, the same path can be another cluster's directory.
+        let is_same = identify(&theirs.0)? == identify(&files.0)?;
+        (is_same && !is_container && Namespace::open(&theirs.network()).is_ok()).then_some(process)
     };
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let all = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));

@@ -181,7 +181,7 @@ impl Range {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{RngExt, SeedableRng, rngs::StdRng};
+    use rand::{Rng, SeedableRng, rngs::StdRng};
 
     fn names() -> [String; 2] {
         ["me".to_owned(), "1000".to_owned()]

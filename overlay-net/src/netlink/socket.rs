@@ -110,9 +110,9 @@ impl Socket {
         if protocol == Protocol::Route {
             set_netlink_option(&descriptor, NetlinkOption::StrictCheck).map_err(call("setsockopt"))?;
         }
-        // This fails without the privilege to exceed the system limit. Small transactions still work then,
-        // and large ones return an error.
-        let _limited = rustix::net::sockopt::set_socket_send_buffer_size_force(&descriptor, SEND_BUFFER);
+        // Only the machine's root may exceed the system limit. A transaction above that limit returns an error.
+        let _limited = rustix::net::sockopt::set_socket_send_buffer_size_force(&descriptor, SEND_BUFFER)
+            .or_else(|_| rustix::net::sockopt::set_socket_send_buffer_size(&descriptor, SEND_BUFFER));
         Ok(Self {
             descriptor,
             buffer: vec![0; READ_BUFFER_LEN],
@@ -323,7 +323,8 @@ pub(super) fn open(protocol: Protocol, port_id: u32, groups: u32) -> Result<Owne
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let descriptor = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)
         .map_err(call("socket"))?;
-    let _limited = rustix::net::sockopt::set_socket_recv_buffer_size_force(&descriptor, RECEIVE_BUFFER);
+    let _limited = rustix::net::sockopt::set_socket_recv_buffer_size_force(&descriptor, RECEIVE_BUFFER)
+        .or_else(|_| rustix::net::sockopt::set_socket_recv_buffer_size(&descriptor, RECEIVE_BUFFER));
     let bind = |port_id| rustix::net::bind(&descriptor, &SocketAddrNetlink::new(port_id, groups));
     match bind(port_id) {
         Err(Errno::ADDRINUSE) if port_id != ANY_PORT_ID => bind(ANY_PORT_ID),

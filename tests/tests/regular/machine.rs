@@ -170,7 +170,6 @@ fn client_and_daemon_report_missing_privileges() -> Result<()> {
     let daemon = run_as_nobody(
         "shoald",
         &[
-            "--dev",
             "--state-dir",
             "/var/tmp/shoal-nobody",
             "--run-dir",

@@ -5,6 +5,7 @@
 
 mod alembic;
 mod etcd;
+pub(crate) mod laptop;
 mod wordpress;
 
 use anyhow::{Context, Result, ensure};

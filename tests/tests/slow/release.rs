@@ -4,6 +4,7 @@ mod drbd_model;
 mod install;
 mod mirrors;
 mod package;
+mod rootless;
 mod servers;
 
 /// Returns the directory of the programs that `make package ARCH=amd64` has built.

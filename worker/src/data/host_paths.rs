@@ -150,7 +150,8 @@ impl HostPaths {
         let states = self.0.records().states();
         for (path, state) in states {
             if state >= HostPath::Held {
-                self.0.ledger.record(&path, None).await;
+                // The task that writes there reports the failure.
+                drop(self.0.ledger.record(&path, None).await);
             }
         }
         let (mut paths, mut action) = (in_use, Action::Report);

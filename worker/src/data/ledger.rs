@@ -13,6 +13,7 @@ mod tests;
 
 use crate::local::is_anonymous;
 use crate::tasks::assignment::AssignedTask;
+use directory::Unmarkable;
 use rules::{Ledger, Location};
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError, Volumes};
@@ -113,12 +114,12 @@ impl DataLedger {
     }
 
     /// Records the data that an admitted task has mounted.
-    pub(crate) async fn record_mounts(&self, task: &AssignedTask) {
+    pub(crate) async fn record_mounts(&self, task: &AssignedTask) -> Result<(), Unmarkable> {
         for (name, _, is_writable) in named_mounts(task) {
             let is_writer = is_writable && !task.own && !task.service_name.is_empty();
             let writer = is_writer.then(|| (task.service_name.clone(), identity::writer_number(&task.slot)));
             if is_writer || !is_path(name) {
-                self.record(name, writer).await;
+                self.record(name, writer).await?;
             }
             let starts_by_itself = !task.own || task.spec.restart.condition != RestartCondition::None;
             if is_path(name) && starts_by_itself {
@@ -132,23 +133,33 @@ impl DataLedger {
                 }
             }
         }
+        Ok(())
     }
 
-    /// Gives existing data an identity unless it has one. A failure, as on a full disk, is logged.
-    pub(crate) async fn record(&self, name: &str, writer: Option<(String, u32)>) {
+    /// Gives existing data an identity unless it has one. A passing failure, as on a full disk, is only logged.
+    pub(crate) async fn record(&self, name: &str, writer: Option<(String, u32)>) -> Result<(), Unmarkable> {
         let location = self.locate(name).await;
-        match self
+        let error = match self
             .run(move |ledger| Ok(ledger.record(&location, writer)?))
             .await
         {
-            Ok(true) => self.volumes.notify_change(),
-            Ok(false) => {}
-            Err(error) => tracing::warn!(
-                name,
-                error = error_chain(&error),
-                "cannot record the identity of data"
-            ),
-        }
+            Ok(true) => {
+                self.volumes.notify_change();
+                return Ok(());
+            }
+            Ok(false) => return Ok(()),
+            Err(LedgerError::Io(error)) => match error.downcast::<Unmarkable>() {
+                Ok(unmarkable) => return Err(unmarkable),
+                Err(other) => other.into(),
+            },
+            Err(other) => other,
+        };
+        tracing::warn!(
+            name,
+            error = error_chain(&error),
+            "cannot record the identity of data"
+        );
+        Ok(())
     }
 
     /// Gives newly installed data this identity, or else the recorded one, or else a new one.

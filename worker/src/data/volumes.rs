@@ -75,7 +75,9 @@ pub(crate) fn record_running(runtime: &Runtime, stored: &StoredState) -> impl Fu
     let ledger = DataLedger::new(runtime);
     async move {
         for task in &tasks {
-            ledger.record_mounts(task).await;
+            if let Err(error) = ledger.record_mounts(task).await {
+                tracing::warn!(%error, "a running task has data without an identity");
+            }
         }
     }
 }

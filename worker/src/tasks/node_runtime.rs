@@ -322,7 +322,10 @@ impl TaskRuntime for NodeRuntime {
         let created = self.creations.run(creating).await;
         drop(placeholder);
         match created.is_ok() {
-            true => ledger.record_mounts(task).await,
+            true => ledger
+                .record_mounts(task)
+                .await
+                .map_err(|error| Failure::new(error.to_string()))?,
             false => self.docker.release_placeholder(&self.runtime).await,
         }
         created.map_err(|error| Failure {

@@ -131,6 +131,8 @@ pub(super) const TARGETS: &[Target] = {
             part("server-faults", Hosts(Package, Alone, &["slow::release::servers::"])),
             part("server-setup", Hosts(Package, Alone, &["slow::release::servers::two_commands"])),
             part("debian-13", Hosts(Package, Alone, &["slow::release::servers::the_deb_and_the_tarball"])),
+            part("rootless", Hosts(Package, Alone, &["slow::release::rootless::"])),
+            part("rootless-examples", Hosts(Package, Alone, &["slow::release::rootless::the_examples"])),
             part("vm", Make("test-vm")),
             part("other-arch-package", Make("package KIND=dev ARCH=$(OTHER_ARCH)")),
             part("other-arch-vm", Make("test-vm ARCH=$(OTHER_ARCH)")),

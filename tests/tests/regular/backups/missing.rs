@@ -7,8 +7,7 @@ use shoal_tests::{Host, SLEEP, WAIT_TIMEOUT, until};
 /// Runs a shell script on the host while `db` has no task.
 fn while_stopped(host: &Host, script: &str) -> Result<()> {
     host.shoal(&["service", "scale", "db=0"])?;
-    let output = host.command("sh").args(["-ec", script]).output()?;
-    ensure!(output.status.success(), "{output:?}");
+    host.administer(script)?;
     host.shoal(&["service", "scale", "--detach", "db=1"]).map(drop)
 }
 
@@ -81,7 +80,7 @@ fn a_task_waits_for_every_disk_and_refuses_a_copy_that_a_restore_has_superseded(
     let host = &hosts[0];
     shoal_tests::folder_store(&hosts)?;
     let disk = host.dir().join("extra").display().to_string();
-    host.run("mkdir", &format!("-p {disk} /srv/db/part /srv/site"))?;
+    host.administer(&format!("mkdir -p {disk} /srv/db/part /srv/site"))?;
     host.run("mount", &format!("--bind {disk} /srv/site"))?;
     let mounts = [
         "--mount",

@@ -156,7 +156,7 @@ fn purging_empties_a_data_directory_that_is_a_mount_point() -> Result<()> {
     let mut host = Host::new("purge", HostOptions::default())?;
     let state = host.state_dir().display().to_string();
     host.run("mkdir", &format!("-p {state}"))?;
-    host.run("mount", &format!("-t tmpfs -o mode=700 state {state}"))?;
+    host.administer(&format!("mount -t tmpfs -o mode=700 state {state}"))?;
     host.start_daemon()?;
     host.shoal(&["volume", "create", "data"])?;
     let run = host.run_dir().display().to_string();

@@ -68,7 +68,7 @@ fn copies_reach_mounts(host: &Host) -> Result<()> {
     for file in ["srv/plain", "srv/data/in-volume", "srv/data/inner/in-bind"] {
         fs::write(source.join(file), file)?;
     }
-    fs::create_dir(&bound)?;
+    host.administer(&format!("mkdir {}", bound.display()))?;
     let (source, bind) = (source.display(), bound.display());
     let mounts = format!("-v {bind}:/srv/data/inner -v data:/srv/data -v named:/fixed:ro");
     // The command does not exist, as is usual for a container that only serves for copies.

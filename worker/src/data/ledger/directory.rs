@@ -26,6 +26,18 @@ pub(super) struct Mark {
     pub(super) copy: u64,
 }
 
+/// A directory that should accept a mark and does not. No task may start on it.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot mark {} as data, so its loss would go unnoticed ({cause}); use a directory of your own on a file system with \
+     extended attributes, or mount it read-only",
+    dir.display()
+)]
+pub(crate) struct Unmarkable {
+    dir: PathBuf,
+    cause: io::Error,
+}
+
 /// Returns whether a folder of the host can hold an application's data.
 pub(super) fn can_hold_data(path: &Path, probe: PathProbe) -> bool {
     !probe.in_memory && !is_system_folder(path)
@@ -52,14 +64,21 @@ pub(super) fn write_mark(dir: &Path, name: &str, mark: &Mark) -> io::Result<()> 
     dir.sync_all()
 }
 
-/// Marks a directory, and returns whether it has taken the mark. Fails if data could then be replaced unnoticed although
-/// the directory should accept one.
+/// Marks a directory, and returns whether it has taken the mark. Fails with [`Unmarkable`] if it should have.
 ///
 /// A host's folder may be on any file system. Without root, one that the user cannot write to holds no container's data.
 pub(super) fn try_mark(dir: &Path, name: &str, mark: &Mark, is_folder: bool) -> io::Result<bool> {
     let Err(error) = write_mark(dir, name, mark) else {
         return Ok(true);
     };
+    // A later start can try again.
+    if matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    ) && !is_folder
+    {
+        return Err(error);
+    }
     let is_excused = match is_rootless() {
         true => is_folder && rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_err(),
         false => is_folder || error.kind() == io::ErrorKind::Unsupported,
@@ -68,11 +87,10 @@ pub(super) fn try_mark(dir: &Path, name: &str, mark: &Mark, is_folder: bool) -> 
         tracing::warn!(path = %dir.display(), %error, "cannot mark a directory, so only its disk is checked");
         return Ok(false);
     }
-    Err(io::Error::other(format!(
-        "cannot mark {} as data, so its loss would go unnoticed: {error}; keep it on a file system with extended \
-         attributes, or mount it read-only",
-        dir.display()
-    )))
+    Err(io::Error::other(Unmarkable {
+        dir: dir.to_owned(),
+        cause: error,
+    }))
 }
 
 /// Writes the identity to a marked file beside a plain volume's `_data`, for [`is_unmarked_copy`].
