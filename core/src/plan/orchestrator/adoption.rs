@@ -46,8 +46,15 @@ pub(super) fn disconnect(draft: &mut Draft<'_>, task: &Task) {
     if task.is_unassigned() || task.desired != DesiredState::Running {
         return stop(draft, task, DesiredState::Shutdown, NODE_DOWN);
     }
+    // The later tasks of an abandoned start-first update have not replaced this one.
+    let is_alone = !siblings(draft.view(), task).any(|other| is_live(other));
     draft.put_task(Task {
         desired: DesiredState::Shutdown,
+        sequence: if is_alone {
+            newest_sequence(draft.view(), task)
+        } else {
+            task.sequence
+        },
         wait: Some(waiting::for_lost_node(
             task,
             WaitCode::NodeNotTaken,
@@ -141,6 +148,12 @@ fn siblings<'a>(view: &'a StoreView, task: &'a Task) -> impl Iterator<Item = &'a
         .filter(|other| other.id != task.id)
 }
 
+/// Returns the sequence number that makes the task the newest of its slot.
+fn newest_sequence(view: &StoreView, task: &Task) -> u64 {
+    let later = siblings(view, task).map(|other| other.sequence + 1);
+    later.fold(task.sequence, u64::max)
+}
+
 /// Returns whether `other` has started a process in place of `task`.
 fn has_replaced(other: &Task, task: &Task) -> bool {
     let has_started = other.status.started.is_some()
@@ -171,10 +184,9 @@ fn adopt(draft: &mut Draft<'_>, service: &Service, task: &Task) {
         );
     }
     // The newest task determines the state of its slot.
-    let later = siblings(draft.view(), task).map(|other| other.sequence + 1);
     let mut next = Task {
         desired: DesiredState::Running,
-        sequence: later.fold(task.sequence, u64::max),
+        sequence: newest_sequence(draft.view(), task),
         ..task.clone()
     };
     next.wait = waiting::after_report(&next, None, draft.now);
