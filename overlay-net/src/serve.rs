@@ -19,6 +19,7 @@ mod ports;
 mod redirect;
 mod resolvers;
 mod tcp_proxy;
+mod udp_listener;
 mod udp_proxy;
 mod wireguard;
 

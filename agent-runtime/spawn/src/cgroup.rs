@@ -126,9 +126,8 @@ pub(crate) fn open_v2(cgroup: &Cgroup) -> Result<Option<OwnedFd>, Failure> {
 impl LateLimits {
     /// Applies the limits.
     pub(crate) fn apply(&self) -> Result<(), Failure> {
-        for (directory, name, value) in &self.files {
-            let file = openat(directory, *name, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty());
-            let written = file.and_then(|file| rustix::io::write(file, value.as_bytes()));
+        for (file, name, value) in &self.files {
+            let written = rustix::io::write(file, value.as_bytes());
             written.context(format_args!("setting {name} to {value}"))?;
         }
         Ok(())
@@ -141,7 +140,18 @@ fn late_limits(cgroup: &Cgroup, resources: &mut LinuxResources) -> Result<LateLi
         let dir = cgroup
             .directory(controller)
             .ok_or_else(|| missing_controller(controller))?;
-        files.push((open_directory(&dir)?, name, value));
+        // Open it now. Later the hierarchy is hidden, or this process is in a cgroup namespace that forbids the write.
+        let file = openat(
+            CWD,
+            dir.join(name),
+            OFlags::WRONLY | OFlags::CLOEXEC,
+            Mode::empty(),
+        );
+        files.push((
+            file.context(format_args!("setting {name} to {value}"))?,
+            name,
+            value,
+        ));
         Ok::<(), Failure>(())
     };
     if let Some(pids) = resources.pids().as_ref().filter(|pids| pids.limit() > 0) {

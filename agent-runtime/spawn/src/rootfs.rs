@@ -264,6 +264,8 @@ pub(crate) fn stage_cgroups(request: &CreateRequest) -> Result<Option<OwnedFd>, 
     if request.rootless {
         // A user namespace cannot unmount the host's mounts. There, `libcontainer` leaves a read-only hierarchy alone.
         sys::unshare_cgroups().context("hiding the cgroup mounts")?;
+        // A file system cannot be mounted directly on itself.
+        mount("tmpfs", CGROUP_ROOT, "tmpfs", MountFlags::RDONLY, None).context("hiding the cgroup mounts")?;
         mount("cgroup2", CGROUP_ROOT, "cgroup2", MountFlags::RDONLY, None)
             .context("hiding the cgroup mounts")?;
         return Ok(None);

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use oci_spec::runtime as oci;
+use shoal_run_dir::id_range::IdRange;
 
 use super::{Inputs, SpecError, devices, resources};
 use crate::caps::CapabilitySet;
@@ -34,6 +35,8 @@ const READ_ONLY: [&str; 5] = [
     "/proc/sys",
     "/proc/sysrq-trigger",
 ];
+
+const PING_GROUPS: &str = "net.ipv4.ping_group_range";
 
 /// Sysctls that are scoped to the IPC namespace.
 const IPC_SYSCTLS: [&str; 8] = [
@@ -130,19 +133,27 @@ fn sysctls(inputs: &Inputs<'_>) -> Result<HashMap<String, String>, SpecError> {
     if own_network && inputs.paths.network_namespace.is_none() {
         // In a private network namespace, low ports and ping can be allowed without capabilities.
         merged.insert("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned());
-        // The kernel rejects groups that the user namespace does not map.
-        let groups = if inputs.is_unprivileged() {
-            "0 65535"
-        } else {
-            "0 2147483647"
-        };
-        merged.insert("net.ipv4.ping_group_range".to_owned(), groups.to_owned());
+        merged.insert(PING_GROUPS.to_owned(), "0 2147483647".to_owned());
     }
     for (name, value) in &inputs.spec.sysctls {
         check_sysctl(name, value, inputs.spec)?;
         merged.insert(name.clone(), value.clone());
     }
+    if let Some(groups) = merged.get_mut(PING_GROUPS).filter(|_| inputs.is_unprivileged()) {
+        *groups = mapped_groups(groups);
+    }
     Ok(merged.into_iter().collect())
+}
+
+/// Limits a range of groups to those that every user namespace maps, because the kernel rejects any other.
+fn mapped_groups(range: &str) -> String {
+    let limit = |word: &str| {
+        word.parse().map_or_else(
+            |_| word.to_owned(),
+            |id: u32| id.min(IdRange::SIZE - 1).to_string(),
+        )
+    };
+    Vec::from_iter(range.split_whitespace().map(limit)).join(" ")
 }
 
 fn check_sysctl(name: &str, value: &str, spec: &ContainerSpec) -> Result<(), SpecError> {

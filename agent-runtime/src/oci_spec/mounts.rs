@@ -277,19 +277,22 @@ fn default_mounts(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
                 "gid=5",
             ],
         ),
-        match inputs.spec.privileged {
-            true => mount("/sys", "sysfs", "sysfs", &base),
-            // Only the owner of a network namespace may mount its sysfs.
-            false if inputs.host.rootless && inputs.spec.network == Network::Host => mount(
-                "/sys",
-                "bind",
-                "/sys",
-                &["rbind", "rro", "nosuid", "noexec", "nodev"],
-            ),
-            false => mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", "ro"]),
-        },
     ];
-    result.push(cgroup_mount(inputs));
+    if inputs.host.rootless && inputs.spec.network == Network::Host {
+        // Only the owner of a network namespace may mount its sysfs. This one includes the container's cgroup.
+        result.push(mount(
+            "/sys",
+            "bind",
+            "/sys",
+            &["rbind", "rro", "nosuid", "noexec", "nodev"],
+        ));
+    } else {
+        result.push(match inputs.spec.privileged {
+            true => mount("/sys", "sysfs", "sysfs", &base),
+            false => mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", "ro"]),
+        });
+        result.push(cgroup_mount(inputs));
+    }
     // In the host's IPC namespace, this shows the host's queues.
     result.push(mount("/dev/mqueue", "mqueue", "mqueue", &base));
     if inputs.spec.without_shm {

@@ -276,7 +276,11 @@ pub(super) fn serve(
             }
             Protocol::Udp => {
                 let socket = tokio::net::UdpSocket::from_std(UdpSocket::from(socket))?;
-                tasks.spawn_local(udp_proxy::run(socket, backends, limits.clone()));
+                tasks.spawn_local(udp_proxy::run(
+                    super::udp_listener::UdpListener::new(socket)?,
+                    backends,
+                    limits.clone(),
+                ));
             }
             // SCTP is not proxied. The port is bound only to keep other processes from using it.
             Protocol::Sctp => {}

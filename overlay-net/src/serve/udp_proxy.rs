@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::bind::wildcard_for;
 use super::ports::{Backends, Limits};
+use super::udp_listener::{Client, UdpListener};
 use crate::namespace::in_host;
 
 /// Maximum number of concurrent clients per port.
@@ -37,15 +38,15 @@ struct Flow {
 
 /// All flows of a port.
 struct Flows {
-    own: Rc<UdpSocket>,
+    own: Rc<UdpListener>,
     backends: Rc<Backends>,
     limits: Limits,
-    by_client: BTreeMap<SocketAddr, Flow>,
-    tasks: JoinSet<SocketAddr>,
+    by_client: BTreeMap<Client, Flow>,
+    tasks: JoinSet<Client>,
 }
 
 /// Proxies datagrams until the stop signal.
-pub(super) async fn run(socket: UdpSocket, backends: Rc<Backends>, limits: Limits) {
+pub(super) async fn run(socket: UdpListener, backends: Rc<Backends>, limits: Limits) {
     let mut stop = limits.stop.clone();
     let mut flows = Flows {
         own: Rc::new(socket),
@@ -66,7 +67,7 @@ pub(super) async fn run(socket: UdpSocket, backends: Rc<Backends>, limits: Limit
                 }
                 continue;
             }
-            received = own.recv_from(&mut buffer) => received,
+            received = own.receive(&mut buffer) => received,
         };
         match received {
             Ok((length, client)) => {
@@ -85,7 +86,7 @@ pub(super) async fn run(socket: UdpSocket, backends: Rc<Backends>, limits: Limit
 }
 
 impl Flows {
-    async fn forward(&mut self, datagram: &[u8], client: SocketAddr) -> io::Result<()> {
+    async fn forward(&mut self, datagram: &[u8], client: Client) -> io::Result<()> {
         let known = self.by_client.get(&client);
         let Some(flow) = known.filter(|flow| self.backends.contains(flow.backend)) else {
             let socket = self.open_flow(client).await?;
@@ -101,7 +102,7 @@ impl Flows {
         }
     }
 
-    async fn open_flow(&mut self, client: SocketAddr) -> io::Result<Rc<UdpSocket>> {
+    async fn open_flow(&mut self, client: Client) -> io::Result<Rc<UdpSocket>> {
         let full = || io::Error::other("too many clients");
         if self.by_client.len() >= MAX_CLIENTS {
             return Err(full());
@@ -109,7 +110,7 @@ impl Flows {
         let permit = Arc::clone(&self.limits.all)
             .try_acquire_owned()
             .map_err(|_none| full())?;
-        let backends = self.backends.round_robin(client);
+        let backends = self.backends.round_robin(client.address);
         let backend = *backends.first().ok_or(io::ErrorKind::ConnectionRefused)?;
         let socket =
             in_host(|| std::net::UdpSocket::bind(wildcard_for(backend))).map_err(io::Error::other)??;
@@ -129,7 +130,7 @@ impl Flows {
     }
 
     /// Removes an expired flow, unless the client has started a new one.
-    fn remove_expired(&mut self, task: Id, client: SocketAddr) {
+    fn remove_expired(&mut self, task: Id, client: Client) {
         if self.by_client.get(&client).is_some_and(|flow| flow.task == task) {
             self.by_client.remove(&client);
         }
@@ -139,14 +140,14 @@ impl Flows {
 /// Relays a backend's datagrams to the client until the flow is idle.
 async fn relay_replies(
     backend: Rc<UdpSocket>,
-    own: Rc<UdpSocket>,
-    client: SocketAddr,
+    own: Rc<UdpListener>,
+    client: Client,
     permit: OwnedSemaphorePermit,
-) -> SocketAddr {
+) -> Client {
     let mut buffer = vec![0; MAX_DATAGRAM_LEN];
     while let Ok(received) = timeout(IDLE_TIMEOUT, backend.recv(&mut buffer)).await {
         let sent = match received {
-            Ok(length) => own.send_to(&buffer[..length], client).await.map(|_length| ()),
+            Ok(length) => own.send(&buffer[..length], client).await,
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
             Err(error) => Err(error),
         };

@@ -15,6 +15,7 @@ services:
     volumes: ['data:/data', './out:/out', '/etc/shadow:/shadow:ro', {type: image, source: 'busybox:1', target: /image}]
     secrets: [{source: key, uid: '7', mode: 0400}]
     ulimits: {core: 12345}
+    sysctls: {net.ipv4.ping_group_range: 0 2147483647}
     mem_limit: 64m
     post_start: [{command: "sh -c 'cat /proc/self/uid_map >/data/hook'"}]
     healthcheck: {test: 'cat /proc/self/uid_map >/data/check', interval: 200ms}

@@ -79,8 +79,8 @@ fn limits_apply_and_the_user_unit_brings_containers_back() -> Result<()> {
             "No problems",
         ),
         (
-            "shoal exec web.1 ping -c1 198.51.100.11 || shoal exec web.1 nc -w 3 198.51.100.11 22",
-            "",
+            "shoal exec web.1 nc -w 5 198.51.100.11 22; shoal run --rm --network host busybox:1 true",
+            "SSH",
         ),
         (
             &format!("{pid} >pid; shoal dev install; {pid} | cmp - pid; {limits}"),
