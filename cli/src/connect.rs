@@ -494,6 +494,14 @@ async fn socket(path: &Path) -> Result<Channel> {
 fn socket_error(path: &Path, error: &io::Error) -> anyhow::Error {
     let display = path.display();
     match error.kind() {
+        io::ErrorKind::NotFound
+            if path == Path::new(SOCKET) && dev_dirs::DevDirs::of_root().has_cluster() =>
+        {
+            hinted(
+                format!("no daemon serves {display}: there is no such socket"),
+                "This machine has the data of root's cluster; `sudo shoal dev up --detach` starts it.",
+            )
+        }
         io::ErrorKind::NotFound => hinted(
             format!("no daemon serves {display}: there is no such socket"),
             "Start a one-node cluster on this machine with `shoal dev up`, or the daemon of a server, `shoald`;\n\

@@ -4,6 +4,7 @@
 //! and pins a network namespace that takes the host's place. It stays in the machine's network namespace itself, so
 //! published ports, registries and DNS need no forwarding. A holder process keeps the namespaces between daemons.
 
+mod abandoned;
 mod cgroup;
 pub mod holder;
 mod namespaces;
@@ -64,12 +65,15 @@ pub fn enter(config: &NodeConfig, serves: bool) -> Result<Infallible, RootlessEr
     let turn = File::create(files.0.join("entry.lock")).and_then(|file| file.lock().map(|()| file));
     let _turn = turn.map_err(failed("waiting for another daemon's start"))?;
     let member = namespaces::find_member(&files);
+    if member.is_none() {
+        abandoned::end(&config.run_dir)?;
+    }
     if serves {
         cgroup::join(&files, member.is_none())?;
     }
     match member {
         Some(process) => namespaces::join(&process)?,
-        None => namespaces::create(&files, &program)?,
+        None => namespaces::create(&files, &program, &config.state_dir)?,
     }
     if serves {
         holder::ensure_running(&files, &program, &config.run_dir)?;

@@ -33,12 +33,15 @@ impl DevDirs {
         let sessions = absolute("XDG_RUNTIME_DIR")
             .into_iter()
             .chain([format!("/run/user/{uid}").into()]);
-        let run = sessions.into_iter().find(|dir| belongs_to_user(dir));
+        let fallback = in_home("XDG_STATE_HOME", ".local/state");
+        // A cluster that was started outside a session keeps its directory when the user logs in.
+        let in_use = fallback
+            .clone()
+            .filter(|dir| dir.join("shoal-dev/shoal.sock").exists());
+        let session = || sessions.into_iter().find(|dir| belongs_to_user(dir));
         Some(Self {
             state_dir: in_home("XDG_DATA_HOME", ".local/share")?.join("shoal-dev"),
-            run_dir: run
-                .or_else(|| in_home("XDG_STATE_HOME", ".local/state"))?
-                .join("shoal-dev"),
+            run_dir: in_use.or_else(session).or(fallback)?.join("shoal-dev"),
         })
     }
 

@@ -78,7 +78,7 @@ pub(super) fn explain_wait(wait: &Wait) -> String {
         WaitCode::Hook => "running its post_start hooks",
         WaitCode::ImagePull => "pulling its image",
         WaitCode::NoAddress => "waiting for a free IP address",
-        WaitCode::PortTaken => "a published port is in use",
+        WaitCode::PortTaken => "a port cannot be published",
         WaitCode::NetworkNotReady => "waiting for the node's network",
     };
     match wait.detail.as_str() {

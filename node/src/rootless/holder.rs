@@ -12,6 +12,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+/// The hidden subcommand of `shoald` that runs the holder.
+pub(super) const COMMAND: &str = "hold-namespaces";
+
 const LOCK_FILE: &str = "holder.lock";
 
 /// The pause after every installed uplink program has exited, as pasta does on a machine without a route.
@@ -59,7 +62,7 @@ pub(super) fn ensure_running(files: &Files, program: &Path, run_dir: &Path) -> R
         let log = File::create(files.0.join("holder.log"))?;
         let mut command = Command::new(program);
         command
-            .arg("hold-namespaces")
+            .arg(COMMAND)
             .arg(run_dir)
             .current_dir("/")
             .env_remove("NOTIFY_SOCKET");

@@ -14,20 +14,35 @@ use std::{fs, io};
 /// Returns a process in the cluster's namespaces: the holder, or else a shim or helper that has outlived it.
 pub(super) fn find_member(files: &Files) -> Option<OwnedFd> {
     let own_pids = fs::read_link("/proc/self/ns/pid").ok();
-    let identify = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     let as_member = |pid: Pid| {
         // Open it first, so that a reused PID cannot pass the checks for another process.
         let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
-        let directory = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
-        let theirs = Files(directory.join("root").join(files.0.strip_prefix("/").ok()?));
-        let is_container = fs::read_link(directory.join("ns/pid")).ok() != own_pids;
-        // In another mount namespace, the same path can be another cluster's directory.
-        let is_same = identify(&theirs.0)? == identify(&files.0)?;
-        (is_same && !is_container && Namespace::open(&theirs.network()).is_ok()).then_some(process)
+        let is_container = fs::read_link(format!("/proc/{}/ns/pid", pid.as_raw_nonzero())).ok() != own_pids;
+        (!is_container && Namespace::open(&files.seen_by(pid)?.network()).is_ok()).then_some(process)
     };
+    holder::running(files)
+        .into_iter()
+        .chain(processes())
+        .find_map(as_member)
+}
+
+pub(super) fn processes() -> impl Iterator<Item = Pid> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let all = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    holder::running(files).into_iter().chain(all).find_map(as_member)
+    entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))
+}
+
+/// Returns the device and inode of a file.
+pub(super) fn identify(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|found| (found.dev(), found.ino()))
+}
+
+impl Files {
+    /// Returns these files in a process's mount namespace, unless their path leads to another cluster's directory there.
+    pub(super) fn seen_by(&self, pid: Pid) -> Option<Self> {
+        let root = PathBuf::from(format!("/proc/{}/root", pid.as_raw_nonzero()));
+        let theirs = root.join(self.0.strip_prefix("/").ok()?);
+        (identify(&theirs)? == identify(&self.0)?).then_some(Self(theirs))
+    }
 }
 
 pub(super) fn join(member: &OwnedFd) -> Result<(), RootlessError> {
@@ -36,8 +51,8 @@ pub(super) fn join(member: &OwnedFd) -> Result<(), RootlessError> {
 }
 
 /// Makes this process root in new namespaces.
-pub(super) fn create(files: &Files, program: &Path) -> Result<(), RootlessError> {
-    let maps = PendingMaps::start()?;
+pub(super) fn create(files: &Files, program: &Path, state_dir: &Path) -> Result<(), RootlessError> {
+    let maps = PendingMaps::start(state_dir)?;
     // AppArmor's restriction allows the user namespace, and denies the first use of a capability in it.
     for kind in [CloneFlags::CLONE_NEWUSER, CloneFlags::CLONE_NEWNS] {
         unshare(kind).map_err(|errno| requirements::refused(&errno.into(), program))?;

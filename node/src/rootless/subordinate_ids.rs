@@ -1,7 +1,9 @@
 //! Finds the user's subordinate IDs, and maps them into a new user namespace with `newuidmap` and `newgidmap`.
 
-use super::{RootlessError, failed, find_program, unmet};
+use super::{RootlessError, failed, find_program, requirements, unmet};
+use std::fs::DirBuilder;
 use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -21,7 +23,7 @@ struct Range {
 }
 
 impl PendingMaps {
-    pub(super) fn start() -> Result<Self, RootlessError> {
+    pub(super) fn start(state_dir: &Path) -> Result<Self, RootlessError> {
         let uid = nix::unistd::getuid();
         let user = nix::unistd::User::from_uid(uid).ok().flatten();
         let names = [
@@ -40,6 +42,7 @@ impl PendingMaps {
                 ranges = ask_directory(&names[0], flag);
             }
             check_count(&ranges, file, &names[0])?;
+            keep_ranges(&ranges, file, state_dir, &names[0])?;
             wait_and_run(&program, &map_arguments(own, &ranges))
         };
         Ok(Self([
@@ -92,7 +95,7 @@ fn wait_and_run(program: &Path, map: &[u64]) -> Result<Child, RootlessError> {
         .map_err(failed("starting /bin/sh"))
 }
 
-fn read_lossy(file: &str) -> String {
+fn read_lossy(file: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&std::fs::read(file).unwrap_or_default()).into_owned()
 }
 
@@ -154,6 +157,47 @@ fn check_count(ranges: &[Range], file: &str, user: &str) -> Result<(), RootlessE
     ))
 }
 
+/// Fails if the ranges of `file` no longer give the stored files their owners. Otherwise records them in the state directory.
+fn keep_ranges(ranges: &[Range], file: &str, state_dir: &Path, user: &str) -> Result<(), RootlessError> {
+    let record = state_dir.join(Path::new(file).file_name().unwrap_or_default());
+    let recorded = parse(&read_lossy(&record), &[String::new()]);
+    let lines = |ranges: &[Range], user: &str, separator: &str| {
+        Vec::from_iter(
+            ranges
+                .iter()
+                .map(|it| format!("{user}:{}:{}", it.first, it.count)),
+        )
+        .join(separator)
+    };
+    if !extends(ranges, &recorded) {
+        return Err(unmet(
+            format!(
+                "the files in {} belong to the subordinate IDs {}, but {file} now gives you {}",
+                state_dir.display(),
+                lines(&recorded, user, " and "),
+                lines(ranges, user, " and ")
+            ),
+            "restore the earlier IDs, or start with new data after removing that directory as root",
+        ));
+    }
+    if ranges == recorded {
+        return Ok(());
+    }
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(state_dir);
+    created
+        .and_then(|()| std::fs::write(record, lines(ranges, "", "\n")))
+        .map_err(|error| requirements::unwritable(state_dir, &error))
+}
+
+/// Returns whether `ranges` map every ID as `earlier` did.
+fn extends(ranges: &[Range], earlier: &[Range]) -> bool {
+    let Some((last, others)) = earlier.split_last() else {
+        return true;
+    };
+    let covers = |range: &Range| range.first == last.first && range.count >= last.count;
+    ranges.starts_with(others) && ranges.get(others.len()).is_some_and(covers)
+}
+
 /// Returns the triples of `newuidmap`. The user becomes root, and the ranges follow from ID 1. Their order must not change
 /// between starts, because the owners on the disk depend on it.
 fn map_arguments(own: u32, ranges: &[Range]) -> Vec<u64> {
@@ -203,6 +247,24 @@ mod tests {
             error.contains("gives me 60000") && error.contains("--add-subuids"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn ranges_may_grow_at_their_end_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let keep = |text: &str| keep_ranges(&parse(text, &names()), "/etc/subuid", dir.path(), "me");
+        for text in ["me:500:10", "me:500:20", "me:500:20\nme:100:5"] {
+            keep(text).unwrap();
+        }
+        for text in [
+            "me:500:20",
+            "me:500:21\nme:100:5",
+            "me:100:5\nme:500:20",
+            "me:600:25",
+        ] {
+            let error = keep(text).unwrap_err().to_string();
+            assert!(error.contains("me:500:20 and me:100:5, but"), "{error}");
+        }
     }
 
     #[test]

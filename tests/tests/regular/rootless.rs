@@ -183,6 +183,39 @@ fn a_project_runs_and_survives_a_crash_and_a_reboot() -> Result<()> {
 }
 
 #[test]
+fn a_cleared_run_directory_leaves_no_process_behind() -> Result<()> {
+    let host = laptop()?;
+    start(&host)?;
+    let clear = format!(
+        "shoal ps --format '{{{{.Pid}}}}' >../pids; cat {RUN_DIR}/shoald.pid >>../pids; rm -r {RUN_DIR}"
+    );
+    let survivors =
+        "echo left: $(for pid in $(cat ../pids); do cat /proc/$pid/cmdline 2>/dev/null || true; done).";
+    for command in ["shoal up --wait; curl -sS 127.0.0.1:8080", "shoal dev down"] {
+        expect(&host, &format!("{clear}; {command}; {survivors}"), "left: .")?;
+    }
+    host.run("sed", "-i s/200000/300000/ /etc/subuid")?;
+    expect(&host, "! shoal up --wait", "subordinate IDs me:200000:65536, but")?;
+    host.run("sed", "-i s/300000/200000/ /etc/subuid")?;
+    expect(&host, "shoal up --wait; curl -sS 127.0.0.1:8080", "served")?;
+    finish(host)
+}
+
+#[test]
+fn down_spares_the_users_cluster_while_commands_reach_that_of_root() -> Result<()> {
+    let host = laptop()?;
+    expect(&host, "shoal dev up --detach; shoal dev down", "is down")?;
+    host.run(
+        "install",
+        &format!("-D -o {USER_ID} /dev/null /run/shoal-dev/shoal.sock"),
+    )?;
+    let purge = "! shoal dev down --purge; test -d $XDG_DATA_HOME/shoal-dev/raft";
+    expect(&host, purge, "sudo shoal dev down")?;
+    host.run("rm", "-r /run/shoal-dev")?;
+    finish(host)
+}
+
+#[test]
 fn ports_listen_only_where_the_file_says_and_both_uplinks_work() -> Result<()> {
     for hidden in ["pasta", "slirp4netns"] {
         let host = laptop()?;

@@ -4,7 +4,11 @@
 //! step, `shoald down`, which also works after a crash.
 
 use super::{DevDirs, DirArgs, daemon, find_shoald, require_linux};
-use crate::{connect::dev_dirs::ordinary_user, failure::hinted, output::note};
+use crate::{
+    connect::{dev_dirs::ordinary_user, local},
+    failure::hinted,
+    output::note,
+};
 use anyhow::{Context, Result};
 use std::process::{Command, Stdio};
 
@@ -23,6 +27,16 @@ pub(crate) struct DownArgs {
 pub(crate) async fn run(args: DownArgs) -> Result<()> {
     require_linux("shoal dev down")?;
     let dirs = args.folders.resolve()?;
+    // The command must not act on another cluster than the one that the user's other commands reach.
+    let is_default = args.folders.state_dir.is_none() && args.folders.run_dir.is_none();
+    if is_default && ordinary_user().is_some() && local::cluster_socket().await == DevDirs::of_root().socket()
+    {
+        let mut hint = "Stop it with `sudo shoal dev down`.".to_owned();
+        if args.purge && dirs.has_cluster() {
+            hint += "\nYour stopped cluster without root is untouched. Once root's is down, this command removes yours.";
+        }
+        return Err(hinted("the running cluster belongs to root", hint));
+    }
     tear_down(&dirs, args.purge, ProcessGroup::Terminal).await
 }
 
@@ -38,13 +52,6 @@ pub(super) enum ProcessGroup {
 
 pub(super) async fn tear_down(dirs: &DevDirs, purge: bool, group: ProcessGroup) -> Result<()> {
     if !dirs.state_dir.exists() && !dirs.run_dir.exists() {
-        // Before this user has a cluster, the command can only mean root's.
-        if ordinary_user().is_some() && DevDirs::of_root().socket().exists() {
-            return Err(hinted(
-                "the running cluster belongs to root",
-                "Stop it with `sudo shoal dev down`.",
-            ));
-        }
         note("There is no cluster to stop.");
         return Ok(());
     }
@@ -82,6 +89,9 @@ pub(super) async fn tear_down(dirs: &DevDirs, purge: bool, group: ProcessGroup) 
     } else {
         "The cluster is down. Its data is kept; --purge removes it."
     });
+    if ordinary_user().is_some() && DevDirs::of_root().socket().exists() {
+        note("Root's cluster still runs; `sudo shoal dev down` stops it.");
+    }
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use crate::{
 };
 use anyhow::{Result, bail};
 use shoal_api::v1;
-use shoal_core::model::{Task, TaskState};
+use shoal_core::model::{Task, TaskState, WaitCode};
 use tokio::time::Instant;
 
 /// Docker's exit codes for a program that cannot be executed or found.
@@ -34,7 +34,7 @@ pub(in crate::commands) async fn until_ready(
     }
 }
 
-/// Waits until the program is running or has already exited.
+/// Waits until the program is running or has already exited. Fails if one of its ports is not published.
 pub(in crate::commands) async fn until_started(
     connection: &Connection,
     service: &str,
@@ -44,6 +44,18 @@ pub(in crate::commands) async fn until_started(
     match wait_for_task(connection, (service, first), started).await? {
         Outcome::Reached(task) if task.status.state.is_terminal() && !task.status.has_run() => {
             Err(not_started(&task))
+        }
+        Outcome::Reached(task)
+            if task
+                .wait
+                .as_ref()
+                .is_some_and(|wait| wait.code == WaitCode::PortTaken) =>
+        {
+            note_line(&format!(
+                "shoal: the container has started, but {}",
+                task.status.message
+            ));
+            Err(Exit(NOT_RUN).into())
         }
         // `Removed` counts as started: a container is only removed automatically after its program has run.
         Outcome::Reached(_) | Outcome::Removed => Ok(()),

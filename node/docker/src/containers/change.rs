@@ -107,11 +107,31 @@ async fn start_standalone(app: &App, resolved: &v1::OwnContainer) -> Result<Http
     for client in clients {
         client.notify_started(&started);
     }
-    let ran = wait_for(app, &resolved.id, ContainerCondition::Started).await?;
-    match start_error(&ran) {
-        None => Ok(empty(StatusCode::NO_CONTENT)),
-        Some(reason) => Err(start_failure(&reason)),
+    until_started(app, &resolved.id).await
+}
+
+/// Answers a request to start a container. As in Docker, one whose ports cannot be bound does not stay running.
+async fn until_started(app: &App, id: &str) -> Result<HttpResponse, ApiError> {
+    let ran = wait_for(app, id, ContainerCondition::Started).await?;
+    if let Some(reason) = start_error(&ran) {
+        return Err(start_failure(&reason));
     }
+    let wait = ran.task.and_then(|task| task.wait);
+    let Some(wait) = wait.filter(|wait| wait.code() == v1::WaitCode::PortTaken) else {
+        return Ok(empty(StatusCode::NO_CONTENT));
+    };
+    let rpc = v1::StopContainerRequest {
+        container: Some(local_reference(id)),
+        request_id: request_id(),
+        options: Some(v1::StopOptions {
+            grace_ns: Some(1_000_000_000),
+            signal: None,
+        }),
+    };
+    app.shoald.containers().stop_container(rpc).await?;
+    wait_for(app, id, ContainerCondition::NotRunning).await?;
+    let message = format!("driver failed programming external connectivity: {}", wait.detail);
+    Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, message))
 }
 
 /// Returns why the last task's process failed to start, including the phrases that Docker clients match.
@@ -200,11 +220,7 @@ pub(super) async fn restart(app: App, request: Request) -> Result<HttpResponse, 
     for client in app.attachments.take(&resolved.id) {
         client.notify_started(&started);
     }
-    let ran = wait_for(&app, &resolved.id, ContainerCondition::Started).await?;
-    start_error(&ran).map_or_else(
-        || Ok(empty(StatusCode::NO_CONTENT)),
-        |reason| Err(start_failure(&reason)),
-    )
+    until_started(&app, &resolved.id).await
 }
 
 pub(super) async fn kill(app: App, request: Request) -> Result<HttpResponse, ApiError> {

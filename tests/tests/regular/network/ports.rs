@@ -205,6 +205,37 @@ fn port_in_use_is_reported_and_bound_once_free() -> Result<()> {
 }
 
 #[test]
+fn a_container_whose_port_is_in_use_fails_its_start() -> Result<()> {
+    let host = with_blue("taken-run")?;
+    host.net()?.listen("0.0.0.0:8090", drop)?;
+    let run = [
+        "run",
+        "-d",
+        "--name",
+        "web",
+        "--init",
+        "-p",
+        "8090:80",
+        "busybox:1",
+        "sleep",
+        "999",
+    ];
+    let stderr = host.shoal_fails(125, &run)?;
+    ensure!(stderr.contains("8090/tcp is taken"), "{stderr}");
+    let socket = host.run_dir().join("docker.sock").display().to_string();
+    let answer = host.run(
+        "curl",
+        &format!("-si -XPOST --unix-socket {socket} http://docker/containers/web/restart"),
+    )?;
+    ensure!(
+        answer.contains(" 500 ") && answer.contains("8090/tcp is taken"),
+        "{answer}"
+    );
+    ensure!(host.shoal(&["ps", "-q"])?.trim().is_empty(), "it still runs");
+    host.finish()
+}
+
+#[test]
 fn port_of_another_service_is_rejected() -> Result<()> {
     let host = with_blue("twice")?;
     host.create("first", &["--network", "blue", "-p", "8080:80"], &SLEEP)?;
