@@ -85,6 +85,7 @@ pub use stack::DeployOptions;
 use transaction::Transaction;
 pub use trust::{MAX_APPROVED_IMAGES, TrustChange};
 pub use user::UserChange;
+pub use user_namespaces::pending_user_namespaces;
 pub use volume_operation::{OperationProgress, OperationRequest, RestoredVolume};
 pub use volume_record::VolumeChange;
 

@@ -64,7 +64,9 @@ pub(super) fn start(
             );
             use_data_of(view, &mut spec, origin, &slot);
             let stack = origin.stack.as_ref().and_then(|id| view.stack(id));
-            service::check(&spec, stack.map(|it| &it.spec.name))?;
+            let stack_name = stack.map(|it| &it.spec.name);
+            super::user_namespaces::decide(view, stack_name.map(String::as_str), &mut spec.task.container);
+            service::check(&spec, stack_name)?;
             let id = service::insert_with(tx, spec, stack.map(|it| (&it.id, &it.spec)), &origin.payloads)?;
             if let (Slot::Replica(number), Some(job)) = (slot, tx.view.service(&id)) {
                 let volume_nodes = origin

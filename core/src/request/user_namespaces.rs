@@ -49,6 +49,36 @@ pub(super) fn decided(view: &StoreView, stack: Option<&str>, spec: &ServiceSpec)
     spec
 }
 
+/// Returns a warning that names the services to which the cluster's default has not been applied yet.
+pub fn pending_user_namespaces(view: &StoreView) -> Option<String> {
+    const MAX_NAMES: usize = 10;
+    let is_pending = |service: &Service| {
+        let stack = service.stack.as_ref().and_then(|id| view.stack(id));
+        let spec = decided(view, stack.map(|it| it.spec.name.as_str()), &service.spec);
+        spec.task.container.has_private_users() && !service.spec.task.container.has_private_users()
+    };
+    let services = view.services().take_while(|_| is_required(view));
+    let mut names = Vec::from_iter(
+        services
+            .filter(|it| is_pending(it))
+            .map(|it| it.spec.name.as_str()),
+    );
+    names.sort_unstable();
+    let more = names.len().saturating_sub(MAX_NAMES);
+    names.truncate(MAX_NAMES);
+    let more = if more > 0 {
+        format!(" and {more} more")
+    } else {
+        String::new()
+    };
+    (!names.is_empty()).then(|| {
+        format!(
+            "these services keep the host's user namespace, also when they are scaled, until their next deploy or `shoal service update`: {}{more}",
+            names.join(", ")
+        )
+    })
+}
+
 /// Rejects changes after which a container and the owner of its namespaces have different kinds of user namespace.
 pub(super) fn check_sharing(
     before: &StoreView,

@@ -3,6 +3,7 @@
 use super::*;
 use shoal_core::{
     report::{explain, verdict},
+    request::{RunSource, pending_user_namespaces},
     store::format::PREVIOUS_RELEASE,
 };
 
@@ -63,6 +64,24 @@ fn the_default_is_stored_and_only_an_administrator_overrides_it() {
     world.request(&deploy(stack("other", |_| {}))).unwrap();
     let other = world.view().service_by_name("other_web").unwrap();
     assert_eq!(other.spec.task.container.user_namespace, None);
+}
+
+#[test]
+fn a_service_from_before_the_default_is_named_and_its_runs_get_the_namespace() {
+    let mut world = fixture();
+    as_operator(&mut world, with_mode(None)).unwrap();
+    assert_eq!(pending_user_namespaces(&world.view()), None);
+    configure(&mut world, |spec| spec.operator_userns = true).unwrap();
+    let run = Request::RunService {
+        source: RunSource::Deployed("shop_web".into()),
+        options: Default::default(),
+    };
+    as_operator(&mut world, run).unwrap();
+    let view = world.view();
+    let job = view.service_by_name("shop_web-run-1").unwrap();
+    assert!(job.spec.task.container.has_private_users());
+    let warning = pending_user_namespaces(&view).unwrap();
+    assert!(warning.ends_with(": shop_web"), "{warning}");
 }
 
 #[test]

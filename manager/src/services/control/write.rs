@@ -416,8 +416,9 @@ impl ControlService {
             spec,
         };
         self.propose(request, &message.request_id).await?;
+        let pending = request::pending_user_namespaces(&self.handle.view());
         Ok(v1::UpdateClusterResponse {
-            warnings: Vec::from_iter(warning),
+            warnings: warning.into_iter().chain(pending).collect(),
             position: self.position(),
         })
     }

@@ -185,8 +185,15 @@ fn the_tests_of_compose_and_of_volumes_pass() -> Result<()> {
 /// Returns the program of the regular host tests.
 fn regular_tests() -> Result<std::path::PathBuf> {
     let mut cargo = Command::new(env!("CARGO"));
+    // With the features of all other test builds, nothing is compiled again.
     let output = cargo
-        .args("test -p shoal-tests --test regular --no-run --message-format json".split(' '))
+        .args([
+            "test",
+            "--workspace",
+            "--features",
+            "shoal-node/crash-points,shoal-sim/planted-bugs",
+        ])
+        .args("--test regular --no-run --message-format json".split(' '))
         .output()?;
     let messages = shoal_tests::json_lines(str::from_utf8(&output.stdout)?)?;
     let program = messages
