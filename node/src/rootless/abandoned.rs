@@ -40,7 +40,7 @@ pub(super) fn end(run_dir: &Path) -> Result<(), RootlessError> {
             for pid in members {
                 let _may_have_exited = kill_process(pid, Signal::KILL);
             }
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
     Ok(())

@@ -39,7 +39,7 @@ pub fn run(run_dir: &Path) -> ! {
         let failures = Vec::from_iter(Uplink::installed().into_iter().map(|uplink| uplink.run(&files)));
         // If the disk is full, the containers still need their namespaces.
         let _best_effort = fs::write(files.uplink_failure(), failures.join("; "));
-        std::thread::sleep(RETRY_INTERVAL);
+        std::thread::park_timeout(RETRY_INTERVAL);
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn ensure_running(files: &Files, program: &Path, run_dir: &Path) -> R
         && !files.uplink_failure().exists()
         && Instant::now() < deadline
     {
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::park_timeout(POLL_INTERVAL);
     }
     Ok(())
 }

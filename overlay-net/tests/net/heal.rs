@@ -96,7 +96,7 @@ impl Fixture {
 }
 
 /// Sends rtnetlink requests from a socket that the engine does not recognize as its own.
-fn change_links(namespace: &Namespace, requests: impl FnOnce(&mut RouteSocket) -> Vec<Request<()>>) {
+fn change_links(namespace: &Namespace, requests: impl FnOnce(&mut RouteSocket) -> Vec<Request<()>> + Send) {
     let failures = namespace.enter(|| {
         let _takes_our_id = RouteSocket::open().unwrap();
         let mut socket = RouteSocket::open().unwrap();

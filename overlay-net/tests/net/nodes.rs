@@ -271,9 +271,10 @@ pub(crate) fn vxlan_packet(cluster: &Cluster, from: IpAddr, to: &Container) -> V
 
 /// Returns a socket on the outside machine that sends with the first node's address.
 pub(crate) fn as_first_node(cluster: &Cluster) -> UdpSocket {
+    let address = cluster.nodes[0].underlay;
     let open = || {
         std::fs::write("/proc/sys/net/ipv4/ip_nonlocal_bind", "1").unwrap();
-        UdpSocket::bind((cluster.nodes[0].underlay, 0)).unwrap()
+        UdpSocket::bind((address, 0)).unwrap()
     };
     let socket = cluster.outside.enter(open).unwrap();
     nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::IpTransparent, &true).unwrap();
@@ -358,7 +359,7 @@ fn repairs_tunnel_objects() {
             link.unwrap().index
         };
         let delete = |from: &shoal_overlay_net::namespace::Namespace,
-                      make: &dyn Fn(&mut RouteSocket) -> Request<()>| {
+                      make: &(dyn Fn(&mut RouteSocket) -> Request<()> + Sync)| {
             let sent = from.enter(|| {
                 let mut socket = RouteSocket::open().unwrap();
                 let request = make(&mut socket);

@@ -59,35 +59,15 @@ fn host_ids(host: &Host, service: &str) -> Result<Vec<u32>> {
     Ok(ids)
 }
 
-#[test]
-fn no_process_is_the_hosts_root_and_files_keep_their_owners() -> Result<()> {
-    let mut host = Host::with_busybox("userns")?;
-    host.write_file("/srv/shop/compose.yaml", PROJECT)?;
-    host.write_file("/srv/shop/key", "secret")?;
-    script(
-        &host,
-        "shoal up --wait; shoal exec -d web sleep 888; shoal exec -d -u 9 web sleep 888",
-    )?;
-    let map = script(&host, "shoal exec web cat /proc/self/uid_map")?;
-    let first: u32 = map.split(' ').nth(1).unwrap_or_default().parse()?;
-    until("the processes", WAIT_TIMEOUT, || {
-        let ids = host_ids(&host, "shop_web")?;
-        ensure!(
-            [first, first + 5, first + 9].iter().all(|id| ids.contains(id)),
-            "{ids:?}"
-        );
-        ensure!(ids.iter().all(|id| *id >= first) && first > 65_535, "{ids:?}");
-        Ok(())
-    })?;
-    assert_ne!(script(&host, "shoal exec other cat /proc/self/uid_map")?, map);
-    host.restart_daemon()?;
+/// Checks what the project's containers see, and the owners of what they write. `map` is the UID map of `web`.
+fn check_commands(host: &Host, map: &str) -> Result<()> {
     let write = "for dir in /data /out /tmp; do touch $dir/a $dir/b; chown 33:44 $dir/b; done";
     for (command, expected) in [
         (
             "shoal exec web cat /data/hook /data/check",
             &*format!("{map} {map}"),
         ),
-        ("shoal exec beside cat /proc/self/uid_map", &map),
+        ("shoal exec beside cat /proc/self/uid_map", map),
         ("shoal logs web | grep -o reopened", "reopened"),
         (
             "shoal exec web sh -c 'stat -c %u /run/secrets/key /image/bin /etc/hosts /shadow'",
@@ -130,8 +110,34 @@ fn no_process_is_the_hosts_root_and_files_keep_their_owners() -> Result<()> {
             "0:0 33:44",
         ),
     ] {
-        assert_eq!(script(&host, command)?, expected, "{command}");
+        assert_eq!(script(host, command)?, expected, "{command}");
     }
+    Ok(())
+}
+
+#[test]
+fn no_process_is_the_hosts_root_and_files_keep_their_owners() -> Result<()> {
+    let mut host = Host::with_busybox("userns")?;
+    host.write_file("/srv/shop/compose.yaml", PROJECT)?;
+    host.write_file("/srv/shop/key", "secret")?;
+    script(
+        &host,
+        "shoal up --wait; shoal exec -d web sleep 888; shoal exec -d -u 9 web sleep 888",
+    )?;
+    let map = script(&host, "shoal exec web cat /proc/self/uid_map")?;
+    let first: u32 = map.split(' ').nth(1).unwrap_or_default().parse()?;
+    until("the processes", WAIT_TIMEOUT, || {
+        let ids = host_ids(&host, "shop_web")?;
+        ensure!(
+            [first, first + 5, first + 9].iter().all(|id| ids.contains(id)),
+            "{ids:?}"
+        );
+        ensure!(ids.iter().all(|id| *id >= first) && first > 65_535, "{ids:?}");
+        Ok(())
+    })?;
+    assert_ne!(script(&host, "shoal exec other cat /proc/self/uid_map")?, map);
+    host.restart_daemon()?;
+    check_commands(&host, &map)?;
     script(&host, "USERNS=host shoal up --wait")?;
     assert_eq!(
         script(

@@ -144,8 +144,7 @@ impl<W: Write> Writer<'_, W> {
         }
         if kind.is_file() {
             header.set_entry_type(EntryType::Regular);
-            let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
-            let flags = i32::try_from(flags.bits()).unwrap_or(0);
+            let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
             let file = File::options().read(true).custom_flags(flags).open(&fd_path);
             let file = file.on("open", &self.upper.join(path))?;
             // Write exactly the current size, even if the file grows or shrinks meanwhile.

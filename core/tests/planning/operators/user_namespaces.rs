@@ -70,7 +70,7 @@ fn the_default_is_stored_and_only_an_administrator_overrides_it() {
 fn a_service_from_before_the_default_is_named_and_its_runs_get_the_namespace() {
     let mut world = fixture();
     as_operator(&mut world, with_mode(None)).unwrap();
-    assert_eq!(pending_user_namespaces(&world.view()), None);
+    assert_eq!(pending_user_namespaces(world.view()), None);
     configure(&mut world, |spec| spec.operator_userns = true).unwrap();
     let run = Request::RunService {
         source: RunSource::Deployed("shop_web".into()),
@@ -80,7 +80,7 @@ fn a_service_from_before_the_default_is_named_and_its_runs_get_the_namespace() {
     let view = world.view();
     let job = view.service_by_name("shop_web-run-1").unwrap();
     assert!(job.spec.task.container.has_private_users());
-    let warning = pending_user_namespaces(&view).unwrap();
+    let warning = pending_user_namespaces(view).unwrap();
     assert!(warning.ends_with(": shop_web"), "{warning}");
 }
 

@@ -116,8 +116,11 @@ fn limits_apply_and_the_user_unit_brings_containers_back() -> Result<()> {
             "",
         )
     })?;
+    check_private_user_namespace(&machine)
+}
 
-    // Root's cluster, with a user namespace on cgroup v2.
+/// Checks a container with a user namespace in root's cluster, on cgroup v2.
+fn check_private_user_namespace(machine: &Machine) -> Result<()> {
     let script = "shoal dev up --detach; shoal image load -q -i /srv/busybox.tar >/dev/null
         shoal run -d --name box --userns private --memory 32M -v data:/data busybox:1 sleep 999 >/dev/null
         shoal exec box sh -c 'touch /data/file; cat /proc/self/uid_map /sys/fs/cgroup/memory.max'

@@ -193,11 +193,8 @@ fn translate_mount(id: &ContainerId, task: &AssignedTask, index: usize, mount: &
             };
             let is_mapped = task.spec.container.has_private_users() && !belongs_to_system(Path::new(path));
             let idmap = is_mapped.then(|| shoal_agent_runtime::IDMAP.to_owned());
-            (
-                MountKind::Bind,
-                path.clone(),
-                propagation.into_iter().chain(submounts).chain(idmap).collect(),
-            )
+            let options = propagation.into_iter().chain(submounts).chain(idmap);
+            (MountKind::Bind, path.clone(), options.collect())
         }
         MountSource::Volume {
             name,
