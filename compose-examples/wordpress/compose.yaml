@@ -1,4 +1,4 @@
-# A blog: open http://blog.localhost to set it up. Posts and uploads are kept in volumes.
+# A blog: open the address that `shoal up` prints, to set it up. Posts and uploads are kept in volumes.
 # The settings are in ./conf. Edit them and deploy again to apply them.
 name: wordpress
 
