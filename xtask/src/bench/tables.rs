@@ -43,7 +43,7 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
             better: Better::Less,
             samples: worker.samples(&format!("replace-{size} ")),
             remark: format!(
-                "worker and shoal-net, four updates, 20 other nodes, a published port, unencrypted; if the \
+                "worker and shoal-net, four updates per task and 80 per second, 20 other nodes, a published port, unencrypted; if the \
                  updates arrive at once: {:.2} ms; includes the benchmark's manager",
                 worker.median(&format!("burst-{size} "))?,
             ),

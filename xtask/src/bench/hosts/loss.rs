@@ -1,6 +1,6 @@
 //! Measures the loss of a host: the time until the next write is accepted, and until its tasks run elsewhere.
 //!
-//! Only the daemon is killed, so its peers receive TCP resets. Times are counted from the kill.
+//! A killed daemon's peers receive TCP resets. Those of a host that loses power receive nothing.
 
 use super::{Cluster, swarm::Swarm};
 use crate::bench::report::{Better, Figure, Report};
@@ -48,7 +48,22 @@ pub(super) fn measure(cluster: &mut Cluster, swarm: Option<&Swarm>, report: &mut
         better: Better::Less,
         samples,
         remark: swarm_remark(theirs),
-    })
+    })?;
+    let rounds = (0..WORKER_ROUNDS).map(|round| cut_leader(cluster, round));
+    let (writes, tasks) = rounds.collect::<Result<(Vec<_>, Vec<_>)>>()?;
+    for (name, samples) in [
+        ("Leader loses power, until the next write succeeds", writes),
+        ("Leader loses power, until its tasks run elsewhere", tasks),
+    ] {
+        report.add(Figure {
+            name,
+            unit: "s",
+            better: Better::Less,
+            samples,
+            remark: "its link is cut, so no connection is reset".to_owned(),
+        })?;
+    }
+    Ok(())
 }
 
 /// Formats Docker Swarm's median, in seconds, as a figure's remark.
@@ -87,32 +102,61 @@ fn lose_swarm_leader(swarm: &Swarm, round: usize) -> Result<f64> {
 fn lose_worker(cluster: &mut Cluster) -> Result<f64> {
     let leader = cluster.leader()?;
     let lost = (leader + 1) % cluster.hosts.len();
-    // Force an update to rebalance the tasks, since the previous round left one host without any.
-    cluster.hosts[leader].shoal(&["service", "update", "-q", "--force", "lost"])?;
-    let name = cluster.hosts[lost].name().to_owned();
-    let elsewhere = |cluster: &Cluster| {
-        let tasks = cluster.hosts[leader].tasks("lost")?;
-        let current = |task: &&serde_json::Value| is_running(task) && text(task, "DesiredState") == "Running";
-        Ok(tasks
-            .iter()
-            .filter(current)
-            .filter(|task| text(task, "Node") != name)
-            .count())
-    };
-    let left: Result<usize> = elsewhere(cluster);
-    ensure!(left? < TASKS, "{name} has no task to lose");
+    spread_tasks(cluster, leader, lost)?;
     let start = Instant::now();
     cluster.hosts[lost].kill_daemon()?;
-    until_precise("the tasks to run elsewhere", WAIT_TIMEOUT, || {
-        let running: Result<usize> = elsewhere(cluster);
-        let running = running?;
-        ensure!(running == TASKS, "{running} of {TASKS} run");
-        Ok(())
-    })?;
+    wait_elsewhere(cluster, leader, lost)?;
     let time = start.elapsed().as_secs_f64();
     cluster.hosts[lost].start_daemon()?;
     cluster.wait_healthy()?;
     Ok(time)
+}
+
+/// Returns the times until a write succeeds, and until the leader's tasks run elsewhere.
+fn cut_leader(cluster: &mut Cluster, round: usize) -> Result<(f64, f64)> {
+    let leader = cluster.leader()?;
+    let other = (leader + 1) % cluster.hosts.len();
+    spread_tasks(cluster, other, leader)?;
+    cluster.hosts[leader].run("ip", "link set lan down")?;
+    let start = Instant::now();
+    cluster.hosts[other].shoal(&["network", "create", &format!("cut{round}")])?;
+    let write = start.elapsed().as_secs_f64();
+    wait_elsewhere(cluster, other, leader)?;
+    let tasks = start.elapsed().as_secs_f64();
+    cluster.hosts[leader].power_off()?;
+    cluster.hosts[leader].power_on()?;
+    cluster.hosts[leader].start_daemon()?;
+    cluster.wait_healthy()?;
+    Ok((write, tasks))
+}
+
+/// Forces an update, since the previous round left one host without tasks.
+fn spread_tasks(cluster: &Cluster, asked: usize, lost: usize) -> Result<()> {
+    cluster.hosts[asked].shoal(&["service", "update", "-q", "--force", "lost"])?;
+    ensure!(
+        count_elsewhere(cluster, asked, lost)? < TASKS,
+        "the host has no task to lose"
+    );
+    Ok(())
+}
+
+fn count_elsewhere(cluster: &Cluster, asked: usize, lost: usize) -> Result<usize> {
+    let tasks = cluster.hosts[asked].tasks("lost")?;
+    let current = |task: &&serde_json::Value| is_running(task) && text(task, "DesiredState") == "Running";
+    let name = cluster.hosts[lost].name();
+    Ok(tasks
+        .iter()
+        .filter(current)
+        .filter(|task| text(task, "Node") != name)
+        .count())
+}
+
+fn wait_elsewhere(cluster: &Cluster, asked: usize, lost: usize) -> Result<()> {
+    until_precise("the tasks to run elsewhere", WAIT_TIMEOUT, || {
+        let running = count_elsewhere(cluster, asked, lost)?;
+        ensure!(running == TASKS, "{running} of {TASKS} run");
+        Ok(())
+    })
 }
 
 fn lose_swarm_worker(swarm: &Swarm) -> Result<f64> {

@@ -4,6 +4,7 @@
 
 use std::net::Ipv4Addr;
 use std::ops::Range;
+use std::time::Duration;
 
 use shoal_core::model::{Addresses, IdGen, NetworkId, NodeId, PortMode, Protocol, PublishedPort, Slot};
 use shoal_core::plan::dispatcher::{
@@ -19,7 +20,9 @@ const SIZES: [u16; 3] = [50, 500, 5_000];
 const NODES: u8 = 20;
 const SAMPLES: usize = 3;
 /// Replacements per sample. The kernel reports CPU time in steps of 10 ms.
-const REPLACEMENTS: u16 = 100;
+const REPLACEMENTS: u16 = 60;
+/// The time between updates while 20 tasks are replaced per second, as in a rolling update of 50 at a time.
+const UPDATE_INTERVAL: Duration = Duration::from_micros(12_500);
 /// The number of the first task. Lower numbers are left to the VIP.
 const FIRST_TASK: u16 = 1_000;
 
@@ -31,7 +34,7 @@ enum Stage {
     Gone,
 }
 
-/// Prints the CPU time per replaced task: `replace-SIZE MS` if the worker keeps up with each update, and
+/// Prints the CPU time per replaced task: `replace-SIZE MS` if the updates arrive at a steady rate, and
 /// `burst-SIZE MS` if the updates arrive at once.
 pub(crate) async fn measure(session: &mut Session) -> Outcome<()> {
     for size in SIZES {
@@ -64,7 +67,7 @@ async fn replace(session: &mut Session, tasks: &mut Range<u16>, waits: bool) -> 
     ] {
         session.send_diff(task(number, new - old, stage)?).await?;
         if waits {
-            session.sync().await?;
+            tokio::time::sleep(UPDATE_INTERVAL).await;
         }
     }
     *tasks = old + 1..new + 1;
