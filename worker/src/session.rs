@@ -4,6 +4,7 @@
 //! Only one report message is in flight at a time; later changes are merged into the next. After
 //! `CUT_OFF_AFTER` without a session, the worker acts autonomously (`Connectivity::CutOff`).
 
+mod batch;
 pub mod board;
 pub(crate) mod cloned;
 mod conversation;

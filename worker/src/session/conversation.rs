@@ -3,13 +3,14 @@
 //! The parts of a large update are collected before it is applied. Diffs that arrive while an update is
 //! being applied are merged, so a worker that is behind catches up with one disk write and one network change.
 
+use super::batch::{Batch, Update};
 use super::{LeaveState, ResumePoint, SessionContext};
 use crate::clock;
 use crate::crash;
 use crate::network::TablesUpdate;
 use crate::session::convert;
 use crate::session::membership::Membership;
-use crate::tasks::assignment::{AssignmentUpdate, Position, UpdateError};
+use crate::tasks::assignment::{Position, UpdateError};
 use crate::tasks::supervisor::{ApplyUpdateError, SupervisorMessage};
 use crate::tasks::task::Report;
 use shoal_api::convert::{AssignmentsJoiner, error_details};
@@ -112,9 +113,10 @@ pub(super) struct Session<'a> {
     ack_timeout: Duration,
     sequence: u64,
     joiner: AssignmentsJoiner,
+    batch: Batch,
     applying: Option<Applying>,
-    /// The updates that wait for `applying`, each with its history ID.
-    queued: VecDeque<(AssignmentUpdate, u64)>,
+    /// The updates that wait for `applying`.
+    queued: VecDeque<Update>,
     /// The messages, and the end of the session, that wait for earlier updates, each with the number of those.
     deferred: VecDeque<(usize, Result<v1::SessionDown, SessionOutcome>)>,
     /// When and why to request the full assignment set.
@@ -186,6 +188,7 @@ impl<'a> Session<'a> {
             ack_timeout: REPORT_ACK_TIMEOUT,
             sequence: 0,
             joiner: AssignmentsJoiner::default(),
+            batch: Batch::new(Instant::now()),
             applying: None,
             queued: VecDeque::new(),
             deferred: VecDeque::new(),
@@ -230,6 +233,7 @@ impl<'a> Session<'a> {
                     Err(status) => Err(SessionOutcome::Broken(status.message().to_owned())),
                 }).await,
                 applied = wait_applied(&mut self.applying) => self.finish_update(applied).await,
+                () = clock::sleep_until(self.batch.due()) => self.flush_batch().await,
                 () = clock::sleep_until(self.resync.as_ref().map(|(at, _)| *at)) => self.request_resync().await,
                 _ = self.heartbeat.tick() => self.send_heartbeat().await,
                 () = self.context.board.changed(), if stays && self.in_flight.is_none() => self.send_reports().await,
@@ -304,9 +308,12 @@ impl<'a> Session<'a> {
         message: Result<v1::SessionDown, SessionOutcome>,
     ) -> Result<(), SessionOutcome> {
         let down = message.as_ref().ok().and_then(|message| message.down.as_ref());
-        if self.applying.is_some() && !matches!(down, Some(Down::Assignments(_) | Down::ReportsTaken(_))) {
-            self.deferred.push_back((1 + self.queued.len(), message));
-            return Ok(());
+        if !matches!(down, Some(Down::Assignments(_) | Down::ReportsTaken(_))) {
+            self.flush_batch().await?;
+            if self.applying.is_some() {
+                self.deferred.push_back((1 + self.queued.len(), message));
+                return Ok(());
+            }
         }
         self.handle_message(message?).await?;
         self.contact.send_replace(self.heartbeat.period());
@@ -370,7 +377,19 @@ impl<'a> Session<'a> {
         if !awaited.is_empty() {
             self.context.board.requeue(awaited);
         }
-        let update = convert::update(whole);
+        let due = self.batch.push((convert::update(whole), history), Instant::now());
+        due.into_iter().flatten().for_each(|update| self.enqueue(update));
+        self.apply_next().await
+    }
+
+    async fn flush_batch(&mut self) -> Result<(), SessionOutcome> {
+        if let Some(update) = self.batch.take(Instant::now()) {
+            self.enqueue(update);
+        }
+        self.apply_next().await
+    }
+
+    fn enqueue(&mut self, (update, history): Update) {
         if let Some(tables) = TablesUpdate::of_diff(&update) {
             drop(self.context.previews.try_send(tables));
         }
@@ -385,7 +404,6 @@ impl<'a> Session<'a> {
             None => Some(update),
         };
         self.queued.extend(unmerged.map(|update| (update, history)));
-        self.apply_next().await
     }
 
     /// Passes the oldest waiting update to the supervisor, unless it is busy with one.
