@@ -113,6 +113,14 @@ impl Liveness {
         self.expire_at(node.clone(), now.after(period * MAX_MISSED_HEARTBEATS));
     }
 
+    /// Replaces the grace period of a tracked node with the rest of its heartbeats, after this much silence.
+    pub fn heard_before(&mut self, node: &NodeId, now: Timestamp, silence: Duration, period: Duration) {
+        if self.expiries.contains_key(node) {
+            let rest = (period * MAX_MISSED_HEARTBEATS).saturating_sub(silence);
+            self.expire_at(node.clone(), now.after(rest));
+        }
+    }
+
     /// Stops tracking a node that is known to be down or removed.
     pub fn forget(&mut self, node: &NodeId) {
         self.silent.remove(node);

@@ -397,14 +397,13 @@ impl StateMachine {
         } else {
             self.planning.lead(view, at);
         }
+        self.leadership = Leadership::Leading(Box::new(leading));
+        self.suspect_predecessor(now);
         for (node, description) in self.sessions.alive(self.heartbeat_period(), now) {
             let description = Box::new(description);
             // Fails only for a node that is not in the cluster, which can be ignored.
-            self.planning
-                .handle(view, PlannerInput::Opened { node, description }, at)
-                .ok();
+            self.notify_planner(PlannerInput::Opened { node, description }, now);
         }
-        self.leadership = Leadership::Leading(Box::new(leading));
     }
 
     /// Discards the leader state and fails all waiting callers.

@@ -4,17 +4,26 @@
 //! accepts TCP connections. The I/O layer probes each silent member that way. While the probes succeed, Raft does not
 //! time out on the member, up to `MAX_SILENCE`. A member that has crashed or lost power fails the probe, so it is
 //! replaced without delay.
+//!
+//! The silence that causes an election also counts as missed heartbeats of the previous leader's node.
 
 use super::{
     Now, StateMachine,
     config::{MAX_SILENCE, PROBE_AFTER},
 };
 use raft::eraftpb::{Message, MessageType};
+use shoal_core::plan::{liveness::MAX_MISSED_HEARTBEATS, planner::PlannerInput};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The last contact with each member that exchanges heartbeats with this one.
 #[derive(Debug, Default)]
-pub(crate) struct Contacts(BTreeMap<u64, Contact>);
+pub(crate) struct Contacts {
+    members: BTreeMap<u64, Contact>,
+    /// The last leader that this member followed, and the time of its last message.
+    leader: Option<(u64, u64)>,
+    /// The previous leader, while its node has less than the usual grace period.
+    suspect: Option<u64>,
+}
 
 /// Times in monotonic nanoseconds.
 #[derive(Debug)]
@@ -26,10 +35,14 @@ struct Contact {
 
 impl Contacts {
     pub(crate) fn received(&mut self, message: &Message, now: Now) {
+        let is_leader = self.leader.is_some_and(|(leader, _)| leader == message.from);
+        if is_leader || message.get_msg_type() == MessageType::MsgHeartbeat {
+            self.leader = Some((message.from, now.mono_ns));
+        }
         match message.get_msg_type() {
             MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
                 let (heartbeat, alive) = (now.mono_ns, now.mono_ns);
-                self.0.insert(message.from, Contact { heartbeat, alive });
+                self.members.insert(message.from, Contact { heartbeat, alive });
             }
             // The sender runs, but neither leads nor follows. It may have restarted or stepped down.
             MessageType::MsgRequestPreVote => self.forget(message.from),
@@ -38,7 +51,7 @@ impl Contacts {
     }
 
     pub(crate) fn forget(&mut self, member: u64) {
-        self.0.remove(&member);
+        self.members.remove(&member);
     }
 }
 
@@ -47,7 +60,7 @@ impl StateMachine {
     /// response. The result of a successful probe is `Input::HostAlive`.
     pub fn silent_members(&self, now: Now) -> BTreeMap<u64, Duration> {
         let is_expected = |member: u64| self.member.is_leader() || self.member.leader() == Some(member);
-        let contacts = self.contacts.0.iter();
+        let contacts = self.contacts.members.iter();
         contacts
             .filter(|(member, contact)| {
                 is_expected(**member) && now.since(contact.alive) >= PROBE_AFTER * self.slowdown()
@@ -57,9 +70,45 @@ impl StateMachine {
             .collect()
     }
 
+    /// Gives the previous leader's node only the rest of its heartbeats, as if it had been a follower.
+    ///
+    /// It keeps the grace period if it has handed over, or if less than one period would remain: then the election was
+    /// slow, and the other managers may have been the ones that were cut off.
+    pub(crate) fn suspect_predecessor(&mut self, now: Now) {
+        let counted = PROBE_AFTER..=self.heartbeat_period() * (MAX_MISSED_HEARTBEATS - 1);
+        let last = self
+            .contacts
+            .leader
+            .take()
+            .map(|(member, at)| (member, now.since(at)));
+        let silent = last.filter(|(_, silence)| counted.contains(silence));
+        self.contacts.suspect = silent.map(|(member, _)| member);
+        if let Some((member, silence)) = silent {
+            self.report_predecessor(member, silence, now);
+        }
+    }
+
+    /// Records a Raft message. The first from a suspected leader gives its worker time to open a session.
+    pub(crate) fn record_contact(&mut self, message: &Message, now: Now) {
+        self.contacts.received(message, now);
+        if let Some(member) = self.contacts.suspect.take_if(|member| *member == message.from) {
+            self.report_predecessor(member, Duration::ZERO, now);
+        }
+    }
+
+    fn report_predecessor(&mut self, member: u64, silence: Duration, now: Now) {
+        let view = self.store.view();
+        let node = view
+            .nodes()
+            .find(|node| node.manager.as_ref().is_some_and(|it| it.raft_id == member));
+        if let Some(node) = node.map(|node| node.id.clone()) {
+            self.notify_planner(PlannerInput::Predecessor { node, silence }, now);
+        }
+    }
+
     pub(crate) fn host_alive(&mut self, member: u64, now: Now) {
         let limit = MAX_SILENCE * self.slowdown();
-        if let Some(contact) = self.contacts.0.get_mut(&member)
+        if let Some(contact) = self.contacts.members.get_mut(&member)
             && now.since(contact.heartbeat) < limit
         {
             contact.alive = now.mono_ns;

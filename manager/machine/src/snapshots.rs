@@ -204,7 +204,7 @@ impl StateMachine {
             return;
         }
         self.peers.received(&message, now);
-        self.contacts.received(&message, now);
+        self.record_contact(&message, now);
         if message.get_msg_type() == MessageType::MsgSnapshot {
             let Ok(export) = self.codec.decode_snapshot(&message.get_snapshot().data) else {
                 return;

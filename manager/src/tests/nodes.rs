@@ -87,6 +87,59 @@ fn node_that_dies_with_leader_is_marked_down() {
     }
 }
 
+/// Returns a cluster led by member 1, whose node has index 0 and the only session on that member.
+fn with_leaders_node() -> (Lab, Nodes) {
+    let mut lab = Lab::with_voters(3);
+    let mut nodes = Nodes::new(&mut lab, [2; 5]);
+    let view = lab.machine(1).view();
+    let is_leader = |id: &NodeId| {
+        view.node(id)
+            .unwrap()
+            .manager
+            .as_ref()
+            .is_some_and(|it| it.raft_id == 1)
+    };
+    nodes.0.sort_by_key(|(_, id)| !is_leader(id));
+    let (node, description) = (nodes.0[0].1.clone(), Box::default());
+    nodes.0[0].0 = 1;
+    lab.input(1, Input::SessionOpened { node, description });
+    nodes.run_heartbeats(&mut lab, &[0, 1, 2, 3, 4], 4);
+    (lab, nodes)
+}
+
+#[test]
+fn dead_leaders_node_is_down_after_three_heartbeats() {
+    let (mut lab, nodes) = with_leaders_node();
+    lab.kill(1);
+    nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 2);
+    lab.tick(HEARTBEAT_TICKS / 2);
+    assert_eq!(nodes.state(&lab, 2, 0), NodeState::Ready);
+    nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 1);
+    assert_eq!(nodes.state(&lab, 2, 0), NodeState::Down);
+}
+
+#[test]
+fn restarted_leader_has_time_to_open_a_session() {
+    let (mut lab, nodes) = with_leaders_node();
+    lab.kill(1);
+    nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 2);
+    lab.start(1);
+    nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 2);
+    assert_eq!(nodes.state(&lab, 2, 0), NodeState::Ready);
+}
+
+#[test]
+fn leaders_node_keeps_its_grace_period_after_a_slow_election() {
+    let (mut lab, nodes) = with_leaders_node();
+    lab.cut.extend([1, 3]);
+    nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 3);
+    lab.cut.remove(&3);
+    nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 5);
+    assert_eq!(nodes.state(&lab, 2, 0), NodeState::Ready);
+    nodes.run_heartbeats(&mut lab, &[1, 2, 3, 4], 4);
+    assert_eq!(nodes.state(&lab, 2, 0), NodeState::Down);
+}
+
 #[test]
 fn nodes_of_a_lagging_manager_are_not_marked_down() {
     for (lagging, unread, others) in [(1, 0, [1, 2, 3, 4]), (2, 1, [0, 2, 3, 4])] {

@@ -41,6 +41,11 @@ pub enum PlannerInput {
     /// The node is shutting down cleanly. A session that merely breaks produces no input: the node is marked
     /// down when its heartbeats time out.
     Goodbye { node: NodeId },
+    /// The previous leader's node sent its last Raft message this long ago.
+    Predecessor {
+        node: NodeId,
+        silence: std::time::Duration,
+    },
     Reports {
         node: NodeId,
         /// The caller's id for this batch, returned in `Plan::reports_taken`.
@@ -159,6 +164,7 @@ impl SessionInputs {
                     self.nodes.entry(node).or_insert(NodeTransition::Heartbeat);
                 }
             }
+            PlannerInput::Predecessor { node, silence } => liveness.heard_before(&node, now, silence, period),
             PlannerInput::Goodbye { node } => {
                 known(&node)?;
                 liveness.forget(&node);
