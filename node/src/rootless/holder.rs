@@ -2,7 +2,7 @@
 //!
 //! Its standard input is a locked file with its PID. The lock shows that it is alive.
 
-use super::uplink::Uplink;
+use super::uplink::{Uplink, network_paths};
 use super::{Files, RootlessError, failed};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
@@ -35,8 +35,13 @@ pub fn run(run_dir: &Path) -> ! {
     let files = Files::of(run_dir);
     // Signals for the daemon's terminal must not reach it, and `stop` kills its process group.
     let _already_leader = rustix::process::setsid();
+    let paths = network_paths(&files);
     loop {
-        let failures = Vec::from_iter(Uplink::installed().into_iter().map(|uplink| uplink.run(&files)));
+        let mut failures = Vec::new();
+        for uplink in Uplink::installed() {
+            failures.extend(paths.iter().map(|path| uplink.run(&files, path)));
+        }
+        failures.dedup();
         // If the disk is full, the containers still need their namespaces.
         let _best_effort = fs::write(files.uplink_failure(), failures.join("; "));
         std::thread::park_timeout(RETRY_INTERVAL);

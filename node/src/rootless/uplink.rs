@@ -3,9 +3,10 @@
 //! Neither forwards a port or exposes the machine's loopback addresses.
 
 use super::{Files, find_program};
+use shoal_overlay_net::namespace::Namespace;
 use shoal_worker::network::uplink::FAILURE_FILE;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// The uplink's addresses are in 198.19.253.0/24, part of the range for benchmarks (RFC 2544). With the machine's own
@@ -35,8 +36,8 @@ impl Uplink {
             .collect()
     }
 
-    /// Runs the program until it exits, and returns the reason.
-    pub(super) fn run(&self, files: &Files) -> String {
+    /// Runs the program for the namespace at `network` until it exits, and returns the reason.
+    pub(super) fn run(&self, files: &Files, network: &Path) -> String {
         let (program, options, link) = match self {
             Self::Pasta(program) => (program, PASTA, None),
             Self::Slirp(program) => (program, SLIRP4NETNS, Some("uplink")),
@@ -44,10 +45,7 @@ impl Uplink {
         let log = files.0.join("uplink.log");
         let run = || {
             let mut command = Command::new(program);
-            command
-                .args(options.split_whitespace())
-                .arg(files.network())
-                .args(link);
+            command.args(options.split_whitespace()).arg(network).args(link);
             let mut child = command
                 .stdin(Stdio::piped())
                 .stdout(Stdio::null())
@@ -64,6 +62,23 @@ impl Uplink {
             printed.lines().next_back().unwrap_or(&outcome)
         )
     }
+}
+
+/// Returns the paths of the cluster's network namespace: its mount, and that of a thread which stays in it.
+///
+/// Debian 13's AppArmor profile lets pasta open the first only below `/run/user`, and Debian 12's pasta cannot use the second.
+pub(super) fn network_paths(files: &Files) -> Vec<PathBuf> {
+    let (pinned, (found, path)) = (files.network(), std::sync::mpsc::channel());
+    std::thread::spawn(move || {
+        Namespace::open(&pinned)?.enter(|| {
+            let thread = rustix::thread::gettid().as_raw_nonzero();
+            let _holder_waits = found.send(format!("/proc/{thread}/ns/net").into());
+            loop {
+                std::thread::park();
+            }
+        })
+    });
+    [files.network()].into_iter().chain(path.recv()).collect()
 }
 
 impl Files {

@@ -177,8 +177,8 @@ fn the_tests_of_compose_and_of_volumes_pass() -> Result<()> {
     )?;
     machine.feed("install /dev/stdin /srv/tests", &regular_tests()?)?;
     let output = machine.run(&format!(
-        "mkdir /srv/dist; cp -a /usr/local/bin /srv/dist/dev; modprobe -a overlay tun veth nf_tables nft_nat nft_masq nft_ct loop
-        SHOAL_DIST=/srv/dist {USER_VAR}=delegated /srv/tests --test-threads 1 {INNER_TESTS}"
+        "mkdir /opt/dist; cp -a /usr/local/bin /opt/dist/dev; modprobe -a overlay tun veth nf_tables nft_nat nft_masq nft_ct loop
+        SHOAL_DIST=/opt/dist {USER_VAR}=delegated /srv/tests --test-threads 1 {INNER_TESTS}"
     ))?;
     println!("{output}");
     ensure!(output.contains("test projects::compose::"), "{output}");
