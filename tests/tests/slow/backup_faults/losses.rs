@@ -4,6 +4,7 @@
 //! A task that starts without `/data/id` writes a new random one, so an empty start changes that file.
 
 use anyhow::{Context, Result, ensure};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use shoal_tests::{Host, Lan, Restic, WAIT_TIMEOUT, cluster, finish, folder_store, join, nodes, text, until};
 use std::path::PathBuf;
 
@@ -160,8 +161,11 @@ impl Site {
         let volumes = self.two.state_dir().join("volumes").display().to_string();
         let dirs = [volumes.as_str(), "/srv/bound", "/srv/host", "/srv/app/project"];
         for dir in dirs {
-            self.two.run("mv", &format!("{dir} {dir}.disk"))?;
-            self.two.run("mkdir", dir)?;
+            // Like an unmount, the swap leaves no moment in which a scheduled backup could create the missing directory.
+            let [data, empty] =
+                [dir, &format!("{dir}.disk")].map(|path| self.two.external_path(path.as_ref()));
+            std::fs::create_dir(&empty)?;
+            renameat_with(CWD, &data, CWD, &empty, RenameFlags::EXCHANGE)?;
         }
         during(self)?;
         self.wait_for_all("is missing on its node")?;
