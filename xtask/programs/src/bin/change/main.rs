@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cluster::{SERVICES, change, ended_tasks, node, tables};
 use manager::{Manager, Session};
@@ -35,7 +35,9 @@ use tokio::sync::watch;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
-const CHANGES: u32 = 200;
+const CHANGES: u32 = 50;
+/// The pause before each change, so that the worker is idle and does not merge the three updates of a round.
+const IDLE_PAUSE: Duration = Duration::from_millis(250);
 
 fn main() -> Outcome<()> {
     let programs = std::env::args_os()
@@ -131,6 +133,7 @@ async fn changes(session: &mut Session) -> Outcome<()> {
     // Wait for the task reports, so that they are not measured.
     session.wait_for_reports(expected).await?;
     for round in 0..CHANGES {
+        tokio::time::sleep(IDLE_PAUSE).await;
         let start = Instant::now();
         session.send_diff(change(SERVICES / 2, round % 2 == 0)?).await?;
         session.sync().await?;
