@@ -317,6 +317,7 @@ async fn write_first_entries(
         planning: Box::new(CorePlanning::new()),
         storage: Storage::open(dir, owner, wrapping)?,
         outbox: Outbox::default(),
+        workers: tokio::runtime::Handle::current(),
     })?;
     let written = timeout(FIRST_WRITE_TIMEOUT, async {
         let mut leader = handle.leader();

@@ -1,11 +1,11 @@
-//! A thread with its own async runtime, for work that must not queue behind other tasks.
+//! Async runtimes beside the daemon's, so that different kinds of work do not share a queue.
 //!
-//! The daemon's runtime is shared by thousands of sessions and TLS handshakes. Under load, a task can wait there
-//! for longer than an election timeout.
+//! A runtime runs its tasks in turn. Behind thousands of sessions or TLS handshakes, each step of a user's request would wait
+//! for all of them, and a Raft message for longer than an election timeout.
 
 use rustix::process::{getpriority_process, setpriority_process};
 use std::io;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Nine times the weight of the daemon's other event loops, so that a machine with hundreds of runnable threads does not
 /// delay Raft beyond an election timeout.
@@ -37,32 +37,47 @@ impl Priority {
     }
 }
 
-/// The thread and all its tasks end on drop.
+/// The threads and all their tasks end on drop.
 #[derive(Debug)]
-pub(crate) struct DedicatedThread {
-    handle: tokio::runtime::Handle,
+pub(crate) struct DedicatedRuntime {
+    handle: Handle,
     /// `None` only while dropping.
     runtime: Option<Runtime>,
 }
 
-impl DedicatedThread {
-    pub(crate) fn start(name: &str) -> io::Result<Self> {
+impl DedicatedRuntime {
+    /// Starts one thread with Raft's priority.
+    pub(crate) fn for_raft(name: &str) -> io::Result<Self> {
+        let (priority, runtime) = (Priority::current(), Self::start(name, 1)?);
+        runtime.handle.spawn(async move { priority.for_raft().apply() });
+        Ok(runtime)
+    }
+
+    /// Starts as many threads as the current runtime has, with the calling thread's priority.
+    pub(crate) fn like_current(name: &str) -> io::Result<Self> {
+        Self::start(name, Handle::current().metrics().num_workers())
+    }
+
+    fn start(name: &str, threads: usize) -> io::Result<Self> {
         let priority = Priority::current();
         let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
+            .worker_threads(threads)
             .thread_name(name)
             // The runtime's blocking threads, which encode snapshots, must not inherit Raft's priority.
             .on_thread_start(move || priority.apply())
             .enable_all()
             .build()?;
-        runtime.spawn(async move { priority.for_raft().apply() });
         Ok(Self {
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
         })
     }
 
-    /// Starts `work` on the thread and returns a future for its result or panic. Dropping that future cancels
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Starts `work` on the runtime and returns a future for its result or panic. Dropping that future cancels
     /// the work.
     pub(crate) fn run<T: Send + 'static>(
         self,
@@ -77,7 +92,7 @@ impl DedicatedThread {
     }
 }
 
-impl Drop for DedicatedThread {
+impl Drop for DedicatedRuntime {
     fn drop(&mut self) {
         // A plain drop would block, which is not allowed in an async context.
         if let Some(runtime) = self.runtime.take() {
@@ -97,7 +112,7 @@ mod tests {
                 Priority(daemon).apply();
                 // Without `CAP_SYS_NICE`, a thread cannot raise its priority.
                 let is_permitted = Priority::current() == Priority(daemon);
-                is_permitted.then(|| DedicatedThread::start("test").unwrap())
+                is_permitted.then(|| DedicatedRuntime::for_raft("test").unwrap())
             });
             let Some(thread) = start.join().unwrap() else {
                 continue;

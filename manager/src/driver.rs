@@ -24,7 +24,7 @@ pub use metrics::{ManagerMetrics, TaskResults};
 
 use crate::{
     crash,
-    dedicated::DedicatedThread,
+    dedicated::DedicatedRuntime,
     storage::{DiskSpace, LogStore, Storage, StorageError},
     transport::Outbox,
 };
@@ -50,6 +50,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 use tokio::{
+    runtime::Handle,
     sync::{mpsc, oneshot, watch},
     task::JoinHandle,
 };
@@ -70,6 +71,8 @@ pub struct DriverConfig {
     pub storage: Storage,
     /// Sends messages to other members.
     pub(crate) outbox: Outbox,
+    /// The runtime that serves the workers' sessions.
+    pub(crate) workers: Handle,
 }
 
 /// The reason why a manager cannot start from its disk.
@@ -101,7 +104,7 @@ pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<Drive
     let restored = restore(config.storage.restore()?, &config.first_voters, codec.as_ref())?;
     let machine = StateMachine::new(config.machine, codec, config.planning, restored)?;
     let events = Arc::new(EventLog::new(machine.view(), machine.digest()));
-    let thread = DedicatedThread::start("shoald-driver").map_err(StartError::Thread)?;
+    let thread = DedicatedRuntime::for_raft("shoald-driver").map_err(StartError::Thread)?;
     let (requests, request_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
     let (sessions, session_rx) = mpsc::channel(COMMAND_QUEUE_LEN);
     let (raft, raft_rx) = mpsc::channel(RAFT_QUEUE_LEN);
@@ -123,8 +126,8 @@ pub fn start(mut config: DriverConfig) -> Result<(DriverHandle, JoinHandle<Drive
         next_token: 0,
         ticks: 0,
         next_tick: Instant::now(),
-        lag: LagMonitor::start(),
-        congestion: CongestionMonitor::new(tokio::runtime::Handle::current()),
+        lag: LagMonitor::start([&Handle::current(), &config.workers]),
+        congestion: CongestionMonitor::new(config.workers),
         probes: HostProbes::default(),
         clock_origin: Instant::now(),
         leader,

@@ -16,7 +16,7 @@ use crate::{
     audit::{AuditLog, AuditMember},
     authority::{CertificateAuthority, RootRotator},
     bootstrap::{self, BootstrapConfig, BootstrapError, BootstrappedCluster},
-    dedicated::DedicatedThread,
+    dedicated::DedicatedRuntime,
     driver::{self, DriverConfig, DriverExit, DriverHandle},
     images::{CopyTargets, ImageFinder, ImageReplicator, retain_project_files},
     leader::{
@@ -52,7 +52,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
     time::{sleep, timeout},
 };
-use tokio_stream::{Stream, StreamExt as _};
+use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{service::Routes, transport::Server};
 
@@ -199,7 +199,8 @@ impl Manager {
         let key_digest = config.credentials.key_digest()?;
         let raft_id = opened.member.raft_id;
         let outbox = Outbox::default();
-        let raft_thread = DedicatedThread::start("shoald-raft").map_err(driver::StartError::Thread)?;
+        let raft_thread = DedicatedRuntime::for_raft("shoald-raft").map_err(driver::StartError::Thread)?;
+        let workers = DedicatedRuntime::like_current("shoald-workers").map_err(driver::StartError::Thread)?;
         let (handle, driver) = driver::start(DriverConfig {
             machine: MachineConfig::new(raft_id, rand::random(), IdGen::new(rand::random())),
             first_voters: opened.member.first_voters(),
@@ -207,6 +208,7 @@ impl Manager {
             planning: Box::new(CorePlanning::new()),
             storage: opened.storage,
             outbox: outbox.clone(),
+            workers: workers.handle().clone(),
         })?;
         let components = Components::new((cluster, raft_id), &node, handle, managers, &shutdown);
         let audit = components.audit_log(&config, &node)?;
@@ -233,7 +235,7 @@ impl Manager {
         let routes = build_services(&components, &guard, deps);
         let (routes, dashboard) = guard_with_dashboard(&components, &guard, routes);
         let incoming = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
-        let server = tokio::spawn(serve(routes.clone(), incoming.others.map(Ok), shutdown.clone()));
+        let server = spawn_servers(&routes, incoming.others, incoming.workers, workers, &shutdown);
         let mut tasks = components.spawn_tasks(roster, announcer, resolver);
         let raft = exchange_raft(
             components.transport(),
@@ -388,6 +390,28 @@ async fn serve(
         .await
 }
 
+/// Serves the workers' connections on `runtime`, and the others on the current one. Both end with the task.
+fn spawn_servers(
+    routes: &Routes,
+    others: ReceiverStream<Connection>,
+    workers: ReceiverStream<Connection>,
+    runtime: DedicatedRuntime,
+    shutdown: &CancellationToken,
+) -> JoinHandle<Result<(), tonic::transport::Error>> {
+    let others = serve(routes.clone(), others.map(Ok), shutdown.clone());
+    let workers = runtime.run(serve(routes.clone(), moved(workers), shutdown.clone()));
+    tokio::spawn(async { tokio::try_join!(others, workers).map(drop) })
+}
+
+/// Moves each connection to the runtime that polls the stream.
+fn moved(connections: impl Stream<Item = Connection>) -> impl Stream<Item = io::Result<Connection>> {
+    connections.filter_map(|connection| {
+        let log_error = |error: &io::Error| tracing::warn!(%error, "cannot serve a node's connection");
+        let connection = connection.move_to_current_runtime();
+        connection.inspect_err(log_error).ok().map(Ok)
+    })
+}
+
 /// Sends and receives the messages between managers until dropped.
 async fn exchange_raft(
     transport: Transport,
@@ -396,15 +420,7 @@ async fn exchange_raft(
     connections: impl Stream<Item = Connection>,
     shutdown: CancellationToken,
 ) {
-    let connections = connections.filter_map(|connection| {
-        let log_error = |error: &io::Error| tracing::warn!(%error, "cannot serve a manager's connection");
-        connection
-            .move_to_current_runtime()
-            .inspect_err(log_error)
-            .ok()
-            .map(Ok)
-    });
-    let ((), _served) = tokio::join!(transport.run(outbox), serve(routes, connections, shutdown));
+    let ((), _served) = tokio::join!(transport.run(outbox), serve(routes, moved(connections), shutdown));
 }
 
 impl Components {

@@ -59,26 +59,37 @@ pub struct Connection {
     ended: MaybeDone<BoxFuture<'static, ()>>,
 }
 
-/// The accepted connections, by the thread that serves them.
+/// The accepted connections, by the runtime that serves them.
 #[derive(Debug)]
 pub struct Incoming {
     /// Connections on which other managers send Raft messages.
     pub raft: ReceiverStream<Connection>,
+    /// Connections of worker nodes, of which there can be thousands.
+    pub workers: ReceiverStream<Connection>,
     pub others: ReceiverStream<Connection>,
 }
 
 #[derive(Clone)]
 struct ReadyQueues {
     raft: mpsc::Sender<Connection>,
+    workers: mpsc::Sender<Connection>,
     others: mpsc::Sender<Connection>,
 }
 
 impl ReadyQueues {
     async fn push(&self, connection: Connection) {
-        let is_manager = matches!(&connection.info.peer, Peer::Certified { identity, .. }
-            if matches!(identity.party, Principal::Node { role: Role::Manager, .. }));
-        let is_raft = is_manager && connection.stream.get_ref().1.alpn_protocol() == Some(RAFT_PROTOCOL);
-        let queue = if is_raft { &self.raft } else { &self.others };
+        let role = match &connection.info.peer {
+            Peer::Certified { identity, .. } => match identity.party {
+                Principal::Node { role, .. } => Some(role),
+                _ => None,
+            },
+            _ => None,
+        };
+        let queue = match (role, connection.stream.get_ref().1.alpn_protocol()) {
+            (Some(Role::Manager), Some(RAFT_PROTOCOL)) => &self.raft,
+            (Some(Role::Worker), _) => &self.workers,
+            (Some(Role::Manager) | None, _) => &self.others,
+        };
         // An error means that the server has stopped.
         drop(queue.send(connection).await);
     }
@@ -97,7 +108,7 @@ pub fn accept(
     Arc::make_mut(&mut config)
         .alpn_protocols
         .insert(0, RAFT_PROTOCOL.to_vec());
-    let ((raft, raft_rx), (others, others_rx)) = (mpsc::channel(BACKLOG), mpsc::channel(BACKLOG));
+    let [(raft, raft_rx), (workers, workers_rx), (others, others_rx)] = [BACKLOG; 3].map(mpsc::channel);
     let acceptor = TlsAcceptor::from(config);
     let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     tokio::spawn(async move {
@@ -106,12 +117,17 @@ pub fn accept(
             (acceptor, live),
             guard,
             handshakes,
-            ReadyQueues { raft, others },
+            ReadyQueues {
+                raft,
+                workers,
+                others,
+            },
         );
         shutdown.run_until_cancelled(accepting).await;
     });
     Incoming {
         raft: ReceiverStream::new(raft_rx),
+        workers: ReceiverStream::new(workers_rx),
         others: ReceiverStream::new(others_rx),
     }
 }

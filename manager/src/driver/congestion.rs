@@ -1,7 +1,7 @@
 //! Detects that the planner produces work faster than the sessions can send it.
 //!
 //! The driver has its own thread and a higher priority. Unchecked, a large plan would fill the runtime that serves
-//! sessions and requests, until workers' pings time out. While the planner has a backlog, the monitor therefore keeps
+//! the workers' sessions, until their pings time out. While the planner has a backlog, the monitor therefore keeps
 //! an empty task in that runtime's queue. The runtime is congested if the task has to wait.
 
 use std::time::{Duration, Instant};

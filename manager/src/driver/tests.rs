@@ -32,6 +32,7 @@ fn open(dir: &Path) -> (DriverHandle, JoinHandle<DriverExit>) {
         codec: || Box::new(ProtobufCodec),
         planning: Box::new(CorePlanning::new()),
         storage,
+        workers: Handle::current(),
     })
     .unwrap()
 }

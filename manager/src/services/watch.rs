@@ -417,6 +417,7 @@ mod tests {
             planning: Box::new(CorePlanning::new()),
             storage: Storage::open(dir.path(), owner, &WrappingKey::from_node_key(b"key")).unwrap(),
             outbox: crate::transport::Outbox::default(),
+            workers: tokio::runtime::Handle::current(),
         })
         .unwrap();
         let request = WatchRequest {
