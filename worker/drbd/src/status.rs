@@ -20,6 +20,11 @@ impl Resource {
         }
     }
 
+    /// Returns whether the kernel refuses to open the device for writing. That ends shortly after DRBD reports the primary role.
+    pub fn is_read_only(&self) -> bool {
+        fs::read_to_string(format!("/sys/block/drbd{}/ro", self.minor())).is_ok_and(|flag| flag.trim() == "1")
+    }
+
     /// Returns the size of the device.
     pub fn size(&self) -> u64 {
         block_size(&self.device())

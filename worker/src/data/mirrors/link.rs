@@ -11,9 +11,13 @@ use shoal_api::{
 use shoal_core::data::mirror::PORT;
 use shoal_overlay_net::{mirror_link, wireguard::PrivateKey};
 use std::{io, sync::Mutex, time::Duration};
+use tokio::{sync::watch, time::timeout};
 
 /// A manager without power sends no reset. Repeating a call is safe.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time without an answer after which the manager is probed.
+const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Returns `None` if the outcome is unknown.
 pub(super) async fn call(
@@ -25,13 +29,15 @@ pub(super) async fn call(
         Some(it) => it,
         None => context.dial.dial().await.ok()?,
     };
-    match tokio::time::timeout(
-        CALL_TIMEOUT,
-        MirrorsClient::new(connection.channel.clone()).sync_mirror(request),
-    )
-    .await
-    {
-        Ok(Ok(response)) => {
+    let mut client = MirrorsClient::new(connection.channel.clone());
+    let outcome = tokio::select! {
+        biased;
+        outcome = timeout(CALL_TIMEOUT, client.sync_mirror(request)) => outcome.ok(),
+        // The manager may have been on the primary's node, whose failover this call is about.
+        () = context.dial.lost(&connection, watch::channel(PROBE_PERIOD).1) => None,
+    };
+    match outcome {
+        Some(Ok(response)) => {
             *cached = Some(connection);
             Some(response.into_inner())
         }

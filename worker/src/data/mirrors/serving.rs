@@ -103,7 +103,7 @@ impl Volume<'_> {
         );
         let is_active = status.is_some_and(|it| {
             it.device.is_primary && [it.device.disk, it.device.peer].contains(&Disk::UpToDate)
-        });
+        }) && !self.resource.is_read_only();
         Some(match (known.mirror.phase, known.mirror.handover) {
             _ if !known.is_primary() => Duty::StandBy,
             (MirrorPhase::Released, _) => Duty::Install,
