@@ -46,3 +46,29 @@ impl LagMonitor {
         is_lagging
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_stalled_runtime_is_enough() {
+        for stalled in 0..2 {
+            let now = Instant::now();
+            let later = now + MAX_PROBE_AGE;
+            let probes = [0, 1].map(|index| watch::Sender::new(if index == stalled { now } else { later }));
+            let mut monitor = LagMonitor {
+                last_probes: probes.each_ref().map(watch::Sender::subscribe),
+                last_report: now,
+            };
+            assert!(!monitor.check(now + PROBE_INTERVAL));
+            assert!(monitor.check(later));
+            assert!(!monitor.check(later), "it is reported once per period");
+            probes[stalled].send_replace(later + PROBE_INTERVAL);
+            assert!(
+                monitor.check(later + MAX_PROBE_AGE),
+                "the other runtime has stalled now"
+            );
+        }
+    }
+}

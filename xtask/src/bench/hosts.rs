@@ -15,6 +15,7 @@ mod fleet;
 mod large;
 mod logs;
 mod loss;
+mod memory;
 mod routes;
 mod scale;
 mod scaling;
@@ -24,10 +25,7 @@ mod traffic;
 mod updates;
 mod writes;
 
-use super::{
-    memory::{HELPERS, pss_mb},
-    report::{Better, Figure, Report},
-};
+use super::report::Report;
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, Lan, WAIT_TIMEOUT, json_lines, text, until};
 use std::{collections::BTreeMap, path::Path};
@@ -48,7 +46,7 @@ const NAMES: [&str; 3] = ["one", "two", "three"];
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let swarm = Swarm::find()?;
     let mut cluster = Cluster::new(dist)?;
-    cluster.memory(report).context("memory")?;
+    memory::measure(&cluster, swarm.as_ref(), report).context("memory")?;
     traffic::measure(&cluster, swarm.as_ref(), report).context("traffic")?;
     scaling::measure(&cluster, swarm.as_ref(), report).context("scaling")?;
     loss::measure(&mut cluster, swarm.as_ref(), report).context("loss of a host")?;
@@ -151,25 +149,6 @@ impl Cluster {
     fn create_sleepers(&self, name: &str, count: usize, flags: &[&str]) -> Result<Vec<String>> {
         self.hosts[0].create(name, flags, &["sleep", "1000000"])?;
         self.hosts[0].running(name, count)
-    }
-
-    fn memory(&self, report: &mut Report) -> Result<()> {
-        // Take one sample per host. All have done the same work, and one of them is the leader.
-        let mut samples = Vec::new();
-        for host in &self.hosts {
-            let mut daemons = pss_mb(host.daemon_pid()?)?;
-            for name in HELPERS {
-                daemons += pss_mb(host.only_process(name)?)?;
-            }
-            samples.push(daemons);
-        }
-        report.add(Figure {
-            name: "Memory of the idle daemons of a manager",
-            unit: "MB",
-            better: Better::Less,
-            samples,
-            remark: "PSS; the hosts share the pages of their programs, so a real host uses more".to_owned(),
-        })
     }
 
     fn finish(self) -> Result<()> {

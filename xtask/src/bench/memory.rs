@@ -80,10 +80,7 @@ fn idle(cluster: &Cluster, count: usize) -> Result<(f64, f64)> {
         "stamp",
     ])?;
     let shims = wait_for_shims(cluster, count)?;
-    let idle = Instant::now() + IDLE_DELAY;
-    while Instant::now() < idle {
-        thread::park_timeout(idle.saturating_duration_since(Instant::now()));
-    }
+    wait_until_idle();
     let total: f64 = shims.iter().map(|pid| pss_mb(*pid)).sum::<Result<f64>>()?;
     let mut daemons = pss_mb(cluster.daemon_pid()?)?;
     for name in HELPERS {
@@ -95,6 +92,13 @@ fn idle(cluster: &Cluster, count: usize) -> Result<(f64, f64)> {
     cluster.run(&["service", "rm", &name])?;
     wait_for_shims(cluster, 0)?;
     Ok((total / f64::from(u32::try_from(count)?), daemons))
+}
+
+pub(super) fn wait_until_idle() {
+    let idle = Instant::now() + IDLE_DELAY;
+    while Instant::now() < idle {
+        thread::park_timeout(idle.saturating_duration_since(Instant::now()));
+    }
 }
 
 fn wait_for_shims(cluster: &Cluster, count: usize) -> Result<Vec<u32>> {

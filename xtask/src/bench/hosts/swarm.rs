@@ -21,6 +21,10 @@ const KILL: &str = "daemon=$(cat /run/docker.pid) && tr '\\0' '\\n' </proc/$daem
 const START: &str =
     "rm -f /run/docker.pid; xargs -d '\\n' -a /run/bench-dockerd setsid >/dev/null 2>&1 </dev/null & :";
 
+/// Prints the PSS in kilobytes of each dockerd, containerd and shim in the host's mount namespace.
+const PSS: &str = "for pid in $(pgrep --ns $$ --nslist mnt '^(dockerd|containerd)'); do \
+    sed -n 's/^Pss: *\\([0-9]*\\).*/\\1/p' /proc/$pid/smaps_rollup; done";
+
 /// Name of the containers and the network used to measure traffic.
 const PAIR: &str = "bench-pair";
 
@@ -93,6 +97,13 @@ impl Swarm {
             .position(leads)
             .with_context(|| listed.clone())?;
         Ok((index + 1, (index + 1) % 3 + 1))
+    }
+
+    /// Returns the PSS of a host's daemons and shims.
+    pub(super) fn memory_mb(&self, host: usize) -> Result<f64> {
+        let output = self.run(host, &["sh", "-c", PSS])?;
+        ensure!(!output.is_empty(), "host {host} has no dockerd");
+        output.lines().map(|kb| Ok(kb.parse::<f64>()? / 1024.0)).sum()
     }
 
     pub(super) fn kill(&self, host: usize) -> Result<()> {

@@ -120,7 +120,10 @@ async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome
     let worker = Worker::start(config, runtime, Arc::new(manager)).await?;
     let mut session = sessions.recv().await.ok_or("the worker opened no session")?;
     let measured = changes(&mut session).await;
+    let mut network = worker.view().watch_network();
     worker.stop().await;
+    // The channel closes once the network's tasks have ended. Until then, they would restart a purged `shoal-net`.
+    while network.changed().await.is_ok() {}
     measured
 }
 
