@@ -9,7 +9,7 @@ use super::{
     Client, attach,
     multi::for_each_name,
     request_id,
-    run::wait::{until_ready, until_started},
+    run::wait::{unless_port_taken, until_ready, until_started},
     session::{self, SessionEnd, SessionOptions},
 };
 use crate::{
@@ -184,7 +184,15 @@ async fn start_attached(
         detach: tty.then_some(keys),
     };
     let task = until_ready(connection, &started.service, started.first_task).await?;
-    match attach::attach_to_task(connection, task, options, started.changed).await? {
+    let session = attach::attach_to_task(connection, task, options, started.changed);
+    match Box::pin(unless_port_taken(
+        connection,
+        &started.service,
+        started.first_task,
+        session,
+    ))
+    .await?
+    {
         SessionEnd::Exited(exit) => session::exit_result(&exit),
         SessionEnd::Detached => {
             note(&format!(

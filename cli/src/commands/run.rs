@@ -86,7 +86,8 @@ pub(crate) async fn run(client: &Client, args: RunArgs) -> Result<()> {
         Ok(task) => task,
         Err(error) => return combine_results(Err(not_run(error)), cleanup.remove().await),
     };
-    match Box::pin(attach::attach_to_task(&connection, task, options, true)).await {
+    let session = attach::attach_to_task(&connection, task, options, true);
+    match Box::pin(wait::unless_port_taken(&connection, &created.service, 1, session)).await {
         Ok(SessionEnd::Detached) => {
             note(&format!(
                 "\nDetached; the container keeps running. Reattach with `shoal attach {name}`, or stop \
@@ -99,7 +100,7 @@ pub(crate) async fn run(client: &Client, args: RunArgs) -> Result<()> {
             Err(exit.into())
         }
         Ok(SessionEnd::Exited(exit)) => combine_results(session::exit_result(&exit), cleanup.remove().await),
-        // Standard output was closed, or the client was interrupted.
+        // Standard output was closed, the client was interrupted, or a port is taken.
         Err(error) if error.is::<Exit>() => combine_results(Err(error), cleanup.remove().await),
         // Only the session failed: the program may still be running.
         Err(error) => {

@@ -40,26 +40,50 @@ pub(in crate::commands) async fn until_started(
     service: &str,
     first: u64,
 ) -> Result<()> {
-    let started = |task: &Task| task.status.state >= TaskState::Running || task.status.has_run();
-    match wait_for_task(connection, (service, first), started).await? {
+    match wait_for_task(connection, (service, first), has_started).await? {
         Outcome::Reached(task) if task.status.state.is_terminal() && !task.status.has_run() => {
             Err(not_started(&task))
         }
-        Outcome::Reached(task)
-            if task
-                .wait
-                .as_ref()
-                .is_some_and(|wait| wait.code == WaitCode::PortTaken) =>
-        {
-            note_line(&format!(
-                "shoal: the container has started, but {}",
-                task.status.message
-            ));
-            Err(Exit(NOT_RUN).into())
-        }
+        Outcome::Reached(task) => check_ports(&task),
         // `Removed` counts as started: a container is only removed automatically after its program has run.
-        Outcome::Reached(_) | Outcome::Removed => Ok(()),
+        Outcome::Removed => Ok(()),
     }
+}
+
+/// Runs the session of an attached client. Ends it with an error if one of the container's ports is not published.
+pub(in crate::commands) async fn unless_port_taken<T>(
+    connection: &Connection,
+    service: &str,
+    first: u64,
+    session: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    // The session reports all other failures, and forwards the signals that end this wait.
+    let started = wait_for_task(connection, (service, first), has_started);
+    let mut session = Box::pin(session);
+    tokio::select! {
+        end = &mut session => return end,
+        Ok(Outcome::Reached(task)) = started => check_ports(&task)?,
+    }
+    session.await
+}
+
+fn has_started(task: &Task) -> bool {
+    task.status.state >= TaskState::Running || task.status.has_run()
+}
+
+fn check_ports(task: &Task) -> Result<()> {
+    if task
+        .wait
+        .as_ref()
+        .is_none_or(|wait| wait.code != WaitCode::PortTaken)
+    {
+        return Ok(());
+    }
+    note_line(&format!(
+        "shoal: the container has started, but {}",
+        task.status.message
+    ));
+    Err(Exit(NOT_RUN).into())
 }
 
 enum Outcome {

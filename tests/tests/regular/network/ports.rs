@@ -231,7 +231,11 @@ fn a_container_whose_port_is_in_use_fails_its_start() -> Result<()> {
         answer.contains(" 500 ") && answer.contains("8090/tcp is taken"),
         "{answer}"
     );
-    ensure!(host.shoal(&["ps", "-q"])?.trim().is_empty(), "it still runs");
+    let attached = [&["run", "--rm"], &run[4..]].concat();
+    host.shoal(&["rm", "web"])?;
+    let stderr = host.shoal_fails(125, &attached)?;
+    ensure!(stderr.contains("8090/tcp is taken"), "{stderr}");
+    ensure!(host.shoal(&["ps", "-aq"])?.trim().is_empty(), "it still exists");
     host.finish()
 }
 
