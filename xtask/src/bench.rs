@@ -94,7 +94,9 @@ enum Benchmark {
 
 pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     let all = Benchmark::value_variants();
-    let is_selected = |benchmark: &Benchmark| args.only.is_empty() || args.only.contains(benchmark);
+    let is_selected = |benchmark: &Benchmark| {
+        args.only.contains(benchmark) || (args.only.is_empty() && benchmark.is_published())
+    };
     let benchmarks: Vec<Benchmark> = all.iter().copied().filter(is_selected).collect();
     let saves = args.save || args.only.is_empty();
     if saves {
@@ -135,7 +137,8 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     if saves {
         let path = root().join("docs/benchmarks.md");
         let old = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let new = report.document(&old, all.iter().map(|benchmark| benchmark.section()));
+        let published = all.iter().filter(|benchmark| benchmark.is_published());
+        let new = report.document(&old, published.map(|benchmark| benchmark.section()));
         fs::write(&path, new).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
@@ -143,6 +146,12 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
 
 /// Fails if saving the benchmarks would drop the other figures of a section.
 fn require_whole_sections(selected: &[Benchmark]) -> Result<()> {
+    if let Some(unpublished) = selected.iter().find(|benchmark| !benchmark.is_published()) {
+        bail!(
+            "docs/benchmarks.md has no section {:?}: omit `--save`",
+            unpublished.section()
+        );
+    }
     for other in Benchmark::value_variants() {
         if !selected.contains(other) && selected.iter().any(|one| one.section() == other.section()) {
             let value = other.to_possible_value().context("a hidden benchmark")?;
@@ -157,6 +166,21 @@ fn require_whole_sections(selected: &[Benchmark]) -> Result<()> {
 }
 
 impl Benchmark {
+    /// Returns whether docs/benchmarks.md has the figures. The others help to tune Shoal, but no user would act on them.
+    fn is_published(self) -> bool {
+        !matches!(
+            self,
+            Self::Tables
+                | Self::Logs
+                | Self::Rounds
+                | Self::Routes
+                | Self::Automation
+                | Self::Dashboard
+                | Self::Placements
+                | Self::Sessions
+        )
+    }
+
     /// Returns the heading under which the figures appear.
     fn section(self) -> &'static str {
         match self {
