@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use super::quality::{Defect, PathQuality};
+use super::quality::{Defect, MAX_ROUNDS, PathQuality};
 
 /// Interval between probe rounds on a path with a problem.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(10);
@@ -105,6 +105,8 @@ pub(super) struct Path {
     /// The path MTU, as bytes below the link MTU.
     mtu_reduction: u32,
     quality: PathQuality,
+    /// The time of the last answer that was too fast for a slow path.
+    fast_at: Option<Instant>,
     /// Remaining rounds of an on-demand check.
     pub(super) check_rounds: u32,
 }
@@ -215,6 +217,7 @@ impl Path {
             reduced_rounds: 0,
             mtu_reduction: 0,
             quality: PathQuality::default(),
+            fast_at: None,
             check_rounds: 0,
         }
     }
@@ -235,7 +238,9 @@ impl Path {
     /// Records the acknowledgement of a probe. A late one, from any of the last `MAX_MISSED_PROBES` rounds,
     /// counts too: a busy node responds late, and further rounds would only add to its load.
     pub(super) fn record_ack(&mut self, number: u64, step: Option<u8>, now: Instant) {
-        self.quality.record_ack(number, step, now);
+        if self.quality.record_ack(number, step, now) {
+            self.fast_at = Some(now);
+        }
         if !(self.number.saturating_sub(MAX_MISSED_PROBES.into())..=self.number).contains(&number) {
             return;
         }
@@ -303,13 +308,21 @@ impl Path {
         };
         match (self.down, self.is_unreachable()) {
             (true, _) => {}
-            (false, false) => findings.defect = self.quality.defect(now),
+            (false, false) => findings.defect = self.defect(now),
             (false, true) if self.received_at.is_some_and(is_recent) => {
                 findings.unreachable = Some(Unreachable::OneWay);
             }
             (false, true) => findings.unreachable = Some(Unreachable::BothWays),
         }
         findings
+    }
+
+    /// Returns the path's defect. Busy hosts answer late, and retries or a check can replace all recent rounds within seconds.
+    /// A fast answer therefore refutes `Slow` for as long as its round would be kept on a quiet path.
+    fn defect(&self, now: Instant) -> Option<Defect> {
+        let is_recent = |at: Instant| now.saturating_duration_since(at) < self.idle_interval * MAX_ROUNDS;
+        let defect = self.quality.defect(now);
+        defect.filter(|defect| *defect != Defect::Slow || !self.fast_at.is_some_and(is_recent))
     }
 
     /// Returns whether the node is unreachable. The comparison is strict because `missed_probes` includes the
@@ -355,7 +368,7 @@ impl Path {
 
 #[cfg(test)]
 mod tests {
-    use super::{Paths, ROUND_BURST, ROUND_INTERVAL};
+    use super::{Defect, Paths, ROUND_BURST, ROUND_INTERVAL};
     use std::collections::BTreeSet;
     use std::net::{IpAddr, Ipv4Addr};
     use std::time::{Duration, Instant};
@@ -413,6 +426,35 @@ mod tests {
             }
             assert_eq!(found, reduction);
         }
+    }
+
+    #[test]
+    fn checks_on_busy_hosts_do_not_make_a_path_slow() {
+        let (node, start) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
+        let mut paths = Paths::default();
+        paths.set_nodes(&[node].into(), &BTreeSet::new(), start);
+        probed_until(&mut paths, start + Duration::from_secs(60));
+        // Answers each of these rounds after 150 ms, and returns the time and the defect after the last one.
+        let answer_late = |paths: &mut Paths, rounds: u32| {
+            let mut now = start;
+            for _ in 0..rounds {
+                let sent = paths.next_deadline().unwrap();
+                let (_, round) = paths.begin_due_round(sent).unwrap();
+                now = sent + Duration::from_millis(150);
+                for step in (0..7).map(Some).chain([None]) {
+                    paths.update(node, |path| path.record_ack(round.number, step, now));
+                }
+            }
+            (now, paths.get(node).unwrap().findings(now).defect)
+        };
+        let mut now = start + Duration::from_secs(60);
+        for _ in 0..3 {
+            paths.begin_check(now);
+            let defect;
+            (now, defect) = answer_late(&mut paths, super::CHECK_ROUNDS);
+            assert_eq!(defect, None);
+        }
+        assert_eq!(answer_late(&mut paths, 12).1, Some(Defect::Slow), "it has lasted");
     }
 
     #[test]

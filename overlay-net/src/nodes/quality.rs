@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// Number of rounds kept. This covers two minutes on a lossy path.
-const MAX_ROUNDS: usize = 12;
+pub(super) const MAX_ROUNDS: u32 = 12;
 /// Time after which a missing response counts as lost. A response that arrives later corrects the count.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Minimum number of rounds before a defect is reported.
@@ -49,7 +49,7 @@ struct Round {
 impl PathQuality {
     /// Records the start of a round of `lengths` padded probes and one unpadded probe.
     pub(super) fn begin(&mut self, number: u64, lengths: usize, now: Instant) {
-        self.rounds.truncate(MAX_ROUNDS - 1);
+        self.rounds.truncate(MAX_ROUNDS as usize - 1);
         self.rounds.push_front(Round {
             number,
             sent_at: now,
@@ -58,18 +58,17 @@ impl PathQuality {
         });
     }
 
-    /// Records the acknowledgement of a probe.
-    pub(super) fn record_ack(&mut self, number: u64, step: Option<u8>, now: Instant) {
+    /// Records the acknowledgement of a probe. Returns whether its round was faster than a slow path allows.
+    pub(super) fn record_ack(&mut self, number: u64, step: Option<u8>, now: Instant) -> bool {
         let Some(round) = self.rounds.iter_mut().find(|round| round.number == number) else {
-            return;
+            return false;
         };
         let index = step.map_or(round.acked.len() - 1, usize::from);
         if let Some(acked) = round.acked.get_mut(index) {
             *acked = true;
         }
-        round
-            .rtt
-            .get_or_insert(now.saturating_duration_since(round.sent_at));
+        let elapsed = now.saturating_duration_since(round.sent_at);
+        *round.rtt.get_or_insert(elapsed) < SLOW_RTT
     }
 
     /// Returns whether enough rounds were answered, and none of them only in part.
