@@ -1,4 +1,4 @@
-//! Recognises the differences that `docs/projects.md` lists. The two sides diverge with most, which ends the seed.
+//! Recognises the differences that `docs/from-compose.md` lists. The two sides diverge with most, which ends the seed.
 
 use super::side::Outcome;
 use std::collections::BTreeSet;
