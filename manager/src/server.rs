@@ -81,7 +81,7 @@ impl ReadyQueues {
         let role = match &connection.info.peer {
             Peer::Certified { identity, .. } => match identity.party {
                 Principal::Node { role, .. } => Some(role),
-                _ => None,
+                Principal::Admin { .. } => None,
             },
             _ => None,
         };

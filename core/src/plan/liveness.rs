@@ -121,6 +121,15 @@ impl Liveness {
         }
     }
 
+    /// Ensures that a tracked node has at least the rest of its heartbeats, after this much silence.
+    pub fn postpone(&mut self, node: &NodeId, now: Timestamp, silence: Duration, period: Duration) {
+        let rest = (period * MAX_MISSED_HEARTBEATS).saturating_sub(silence);
+        let is_earlier = |expiry: &Timestamp| *expiry < now.after(rest);
+        if !rest.is_zero() && self.expiries.get(node).is_some_and(is_earlier) {
+            self.expire_at(node.clone(), now.after(rest));
+        }
+    }
+
     /// Stops tracking a node that is known to be down or removed.
     pub fn forget(&mut self, node: &NodeId) {
         self.silent.remove(node);

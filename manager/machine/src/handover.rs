@@ -1,7 +1,8 @@
 //! Leadership transfer: on request, on shutdown, and when this member's disk is unhealthy or it is starved.
 //!
 //! A leader whose disk hangs or is nearly full would block writes that other members could accept. The leader
-//! does not know which members have free space, so it tries them in turn, with a backoff for each.
+//! does not know which members have free space, so it tries them in turn, with a backoff for each. A starved leader hands over only to
+//! a member that is not short of time itself, which followers report in their heartbeat responses.
 
 use super::{
     Bug, MemberChangeError, Now, ProposeError, ShutdownState, StateMachine, StopReason, Token,
@@ -10,6 +11,7 @@ use super::{
         SLOW_WRITE_THRESHOLD, STARVATION, STARVATION_WINDOW,
     },
 };
+use raft::eraftpb::{Message, MessageType};
 use shoal_core::request::Response;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -68,8 +70,23 @@ impl Handover {
 
     /// Returns whether this member keeps being short of CPU or disk time. After a single pause, it works again.
     fn is_starved(&self) -> bool {
-        let total: Duration = self.delays.iter().map(|(_, length)| *length).sum();
-        self.delays.len() >= MIN_DELAYS && total >= STARVATION
+        self.delays.len() >= MIN_DELAYS && self.total_delay() >= STARVATION
+    }
+
+    fn total_delay(&self) -> Duration {
+        self.delays.iter().map(|(_, length)| *length).sum()
+    }
+
+    /// Gives heartbeat responses a negative priority once this member is a third of the way to being starved, because members under the
+    /// same load do not get there at the same moment. Raft reads the priority of vote requests only.
+    pub(crate) fn report_delays(&self, messages: &mut [Message]) {
+        if self.total_delay() >= STARVATION / 3 {
+            for message in messages {
+                if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+                    message.priority = -1;
+                }
+            }
+        }
     }
 
     /// Restarts the timers of in-flight writes after a process stall, which is not the disk's fault.
@@ -130,7 +147,11 @@ impl StateMachine {
         {
             return;
         }
-        let is_better = |member| self.handover.disk_full || is_starved || self.has_whole_log(member);
+        let is_better = |member| {
+            self.handover.disk_full
+                || (is_starved && !self.peers.is_delayed(member))
+                || (lags && self.has_whole_log(member))
+        };
         let is_eligible = |member| is_better(member) && !self.handover.is_backed_off(member, now);
         if let Some(successor) = self.successor(now, is_eligible) {
             self.handover.set_target(successor, now);

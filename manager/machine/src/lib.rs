@@ -360,8 +360,9 @@ impl StateMachine {
         self.report_leader_status(now);
     }
 
-    fn send(&mut self, messages: Vec<raft::eraftpb::Message>, now: Now) {
+    fn send(&mut self, mut messages: Vec<raft::eraftpb::Message>, now: Now) {
         if !messages.is_empty() {
+            self.handover.report_delays(&mut messages);
             self.peers.sent(&messages, now);
             self.snapshots.sent(&messages);
             self.outputs.push(Output::Send(messages));

@@ -17,6 +17,8 @@ struct Peer {
     /// The send time of the heartbeat whose round trip is being measured.
     probe_sent: Option<u64>,
     round_trip: Option<Duration>,
+    /// Whether its last heartbeat response reported a shortage of CPU or disk time.
+    is_delayed: bool,
 }
 
 impl Peers {
@@ -38,11 +40,16 @@ impl Peers {
     pub(crate) fn received(&mut self, message: &Message, now: Now) {
         let peer = self.0.entry(message.from).or_default();
         peer.last_seen = Some(now.mono_ns);
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse
-            && let Some(sent) = peer.probe_sent.take()
-        {
-            peer.round_trip = Some(now.since(sent));
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+            peer.is_delayed = message.priority < 0;
+            if let Some(sent) = peer.probe_sent.take() {
+                peer.round_trip = Some(now.since(sent));
+            }
         }
+    }
+
+    pub(crate) fn is_delayed(&self, member: u64) -> bool {
+        self.0.get(&member).is_some_and(|peer| peer.is_delayed)
     }
 
     /// Returns whether a message from the member arrived within the shortest election timeout.

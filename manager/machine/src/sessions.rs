@@ -193,10 +193,12 @@ impl StateMachine {
                 self.handle_reports(Some(from), receipt, reports, now);
             }
             PeerMessage::Heartbeat(node, applied_tables) => {
+                self.record_relay(from, &node, now);
                 self.notify_planner(PlannerInput::Heartbeat { node, applied_tables }, now);
             }
             PeerMessage::SessionsOpen(sessions) => {
                 for (node, description) in sessions {
+                    self.record_relay(from, &node, now);
                     let description = Box::new(description);
                     self.notify_planner(PlannerInput::Opened { node, description }, now);
                 }

@@ -3,7 +3,7 @@
 //! An overloaded machine can keep a manager from running for longer than an election timeout, but its kernel still
 //! accepts TCP connections. The I/O layer probes each silent member that way. While the probes succeed, Raft does not
 //! time out on the member, up to `MAX_SILENCE`. A member that has crashed or lost power fails the probe, so it is
-//! replaced without delay.
+//! replaced without delay. The time for which the leader waits does not count against the nodes whose heartbeats that member relays.
 //!
 //! The silence that causes an election also counts as missed heartbeats of the previous leader's node.
 
@@ -12,7 +12,10 @@ use super::{
     config::{MAX_SILENCE, PROBE_AFTER},
 };
 use raft::eraftpb::{Message, MessageType};
-use shoal_core::plan::{liveness::MAX_MISSED_HEARTBEATS, planner::PlannerInput};
+use shoal_core::{
+    model::NodeId,
+    plan::{liveness::MAX_MISSED_HEARTBEATS, planner::PlannerInput},
+};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The last contact with each member that exchanges heartbeats with this one.
@@ -23,6 +26,8 @@ pub(crate) struct Contacts {
     leader: Option<(u64, u64)>,
     /// The previous leader, while its node has less than the usual grace period.
     suspect: Option<u64>,
+    /// The member that relayed each node's last heartbeat, and the time of its arrival.
+    relays: BTreeMap<NodeId, (u64, u64)>,
 }
 
 /// Times in monotonic nanoseconds.
@@ -112,7 +117,34 @@ impl StateMachine {
             && now.since(contact.heartbeat) < limit
         {
             contact.alive = now.mono_ns;
+            let silent_since = contact.heartbeat;
             self.member.keep_waiting_for(member);
+            self.excuse_nodes_of(member, silent_since, now);
+        }
+    }
+
+    /// Records that `member` has relayed a heartbeat of `node`.
+    pub(crate) fn record_relay(&mut self, member: u64, node: &NodeId, now: Now) {
+        let (relays, view) = (&mut self.contacts.relays, self.store.view());
+        relays.insert(node.clone(), (member, now.mono_ns));
+        if relays.len() > 2 * view.node_count() {
+            relays.retain(|node, _| view.node(node).is_some());
+        }
+    }
+
+    /// Stops the clock for the nodes whose heartbeats may be waiting in a member that has been silent since the given time.
+    fn excuse_nodes_of(&mut self, member: u64, silent_since: u64, now: Now) {
+        let relayed = self
+            .contacts
+            .relays
+            .iter()
+            .filter(|(_, (relay, _))| *relay == member);
+        let inputs = Vec::from_iter(relayed.map(|(node, (_, at))| PlannerInput::Delayed {
+            node: node.clone(),
+            silence: Duration::from_nanos(silent_since.saturating_sub(*at)),
+        }));
+        for input in inputs {
+            self.notify_planner(input, now);
         }
     }
 }

@@ -11,7 +11,7 @@ use shoal_core::{
 };
 use std::{collections::VecDeque, sync::Arc};
 
-/// This limit and the next are documented in `docs/watching.md`.
+/// This limit and the next are documented in `docs/monitoring-reference.md`.
 const MAX_EVENTS: usize = 20_000;
 const MAX_EVENT_BYTES: usize = 8 << 20;
 

@@ -158,3 +158,38 @@ fn nodes_of_a_lagging_manager_are_not_marked_down() {
         );
     }
 }
+
+/// Pauses member 2 for some heartbeat periods. Meanwhile its host answers every probe, and only nodes 3 and 4 send heartbeats.
+fn stall_relay(lab: &mut Lab, nodes: &Nodes, periods: u32) {
+    lab.paused.insert(2);
+    for _ in 0..periods {
+        for (member, node) in nodes.0[3..].iter().cloned() {
+            lab.input(
+                member,
+                Input::Heartbeat {
+                    node,
+                    applied_tables: None,
+                },
+            );
+        }
+        for _ in 0..HEARTBEAT_TICKS {
+            lab.tick(1);
+            for member in lab.machine(1).silent_members(lab.now()).into_keys() {
+                lab.input(1, Input::HostAlive { member });
+            }
+        }
+    }
+}
+
+#[test]
+fn the_stall_of_a_manager_does_not_count_against_its_nodes() {
+    let mut lab = Lab::with_voters(3);
+    let nodes = Nodes::new(&mut lab, [2, 2, 3, 3, 1]);
+    // Node 1 fails before the stall, and node 2, which has another manager, during it.
+    nodes.run_heartbeats(&mut lab, &[0, 2, 3, 4], 4);
+    stall_relay(&mut lab, &nodes, 4);
+    let states = |lab: &Lab| [0, 1, 2].map(|index| nodes.state(lab, 1, index));
+    assert_eq!(states(&lab), [NodeState::Ready, NodeState::Down, NodeState::Down]);
+    stall_relay(&mut lab, &nodes, 3);
+    assert_eq!(states(&lab), [NodeState::Down; 3], "the wait has a limit");
+}

@@ -104,3 +104,20 @@ fn a_leader_that_keeps_lagging_hands_over() {
     }
     assert!(lab.leader().is_some());
 }
+
+#[test]
+fn a_lagging_leader_hands_over_only_to_a_member_that_does_not_lag() {
+    for (lagging, leader, elections) in [(&[1, 2, 3][..], 1, 0), (&[1, 2], 3, 1), (&[1, 3], 2, 1)] {
+        let mut lab = Lab::with_voters(3);
+        let term = lab.machine(1).term();
+        for round in 0..30 {
+            // The followers lag less than the leader.
+            for member in lagging.iter().filter(|member| **member == 1 || round % 2 == 0) {
+                lab.input(*member, Input::Lagging);
+            }
+            lab.tick(15);
+        }
+        assert_eq!(lab.leader(), Some(leader), "{lagging:?}");
+        assert_eq!(lab.machine(leader).term() - term, elections, "{lagging:?}");
+    }
+}

@@ -52,7 +52,10 @@ fn tutorial_commands_work() -> Result<()> {
         let commands = commands(section);
         ensure!(!commands.is_empty(), "step {step} has no commands");
         for (command, expected) in commands {
-            if let Some(url) = command.strip_prefix("curl ").filter(|url| url.starts_with("https:")) {
+            if let Some(url) = command
+                .strip_prefix("curl ")
+                .filter(|url| url.starts_with("https:"))
+            {
                 let args = format!("{} {url}", pebble.trust());
                 wait_for(expected, || curl(&lan.net, &address(2), &args))?;
             } else {
@@ -71,26 +74,39 @@ fn open_shell(laptop: &Host, manager: &Host, page: &str) -> Result<InteractiveSh
     let (_, rest) = page.split_once("```yaml\n").context("no compose file")?;
     let (compose, _) = rest.split_once("```").context("the block has no end")?;
     laptop.write_file(format!("{USER_HOME}/app/compose.yaml"), compose)?;
-    laptop.write_file(format!("{USER_HOME}/prod.toml"), manager.shoal(&["cluster", "client-cert"])?)?;
+    laptop.write_file(
+        format!("{USER_HOME}/prod.toml"),
+        manager.shoal(&["cluster", "client-cert"])?,
+    )?;
     laptop.write_file(format!("{USER_HOME}/busybox.tar"), busybox_root()?)?;
     // The host's root file system is an overlay, which cannot hold layers.
     let data = laptop.dir().join("data");
     laptop.write_file(data.join("shoal-dev/.keep"), "")?;
     let programs = dist().join("dev").canonicalize()?;
     let environment = [
-        ("PATH", format!("{}:{}", programs.display(), std::env::var("PATH")?)),
+        (
+            "PATH",
+            format!("{}:{}", programs.display(), std::env::var("PATH")?),
+        ),
         ("XDG_DATA_HOME", data.display().to_string()),
     ];
     let mut shell = InteractiveShell::new(laptop, USER_HOME, &environment)?;
     shell.line("unset SHOAL_HOST DISPLAY WAYLAND_DISPLAY BROWSER")?;
-    expect(&mut shell, "shoal dev up --detach && shoal image import busybox.tar busybox:1", "")?;
+    expect(
+        &mut shell,
+        "shoal dev up --detach && shoal image import busybox.tar busybox:1",
+        "",
+    )?;
     Ok(shell)
 }
 
 /// Types a command, which must succeed and print `expected`.
 fn expect(shell: &mut InteractiveShell, command: &str, expected: &str) -> Result<()> {
     let (code, output) = type_command(shell, command)?;
-    ensure!(code == 0 && output.contains(expected), "{command}: exit code {code}\n{output}");
+    ensure!(
+        code == 0 && output.contains(expected),
+        "{command}: exit code {code}\n{output}"
+    );
     Ok(())
 }
 

@@ -46,6 +46,11 @@ pub enum PlannerInput {
         node: NodeId,
         silence: std::time::Duration,
     },
+    /// The node's heartbeats may be waiting in a slow manager. Only this much of its silence is known to be its own.
+    Delayed {
+        node: NodeId,
+        silence: std::time::Duration,
+    },
     Reports {
         node: NodeId,
         /// The caller's id for this batch, returned in `Plan::reports_taken`.
@@ -165,6 +170,7 @@ impl SessionInputs {
                 }
             }
             PlannerInput::Predecessor { node, silence } => liveness.heard_before(&node, now, silence, period),
+            PlannerInput::Delayed { node, silence } => liveness.postpone(&node, now, silence, period),
             PlannerInput::Goodbye { node } => {
                 known(&node)?;
                 liveness.forget(&node);
