@@ -87,7 +87,7 @@ impl Context {
                 format!("there is no context {name:?}"),
                 format!(
                     "`shoal context ls` lists the contexts in {}. To create one, run `shoal cluster \
-                     client-cert` on a manager,\nthen `shoal context import {name} FILE`.",
+                     client-cert` on a manager,\nthen `shoal context import {name} FILE`. This machine's own cluster is called `local`.",
                     dir.display()
                 ),
             ));

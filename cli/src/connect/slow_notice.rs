@@ -89,7 +89,7 @@ where
 
 fn notice_text(daemon: &str, delay: Duration) -> String {
     format!(
-        "Waiting: the daemon at {daemon} has not answered for {} s. It may be waiting for a registry or \
+        "Waiting: the daemon at {daemon} has not answered for {} s. It may be waiting for a leader, a registry or \
          another node. If this continues, check whether it is stopped and read its log.",
         delay.as_secs()
     )
