@@ -182,6 +182,9 @@ impl Driver {
 
     fn tick(&mut self, now: Instant) -> Option<DriverExit> {
         self.sessions.tick();
+        if let Some(cause) = self.machine.take_handover_cause() {
+            tracing::warn!(?cause, "this leader is handing over to another manager");
+        }
         self.ticks = self.ticks.wrapping_add(1);
         let checks_space = self.ticks.is_multiple_of(SPACE_CHECK_TICKS);
         let exit = self.lag.check(now).then(|| self.step(Input::Lagging)).flatten();

@@ -18,6 +18,14 @@ use std::{
     time::Duration,
 };
 
+/// The reason for which a leader hands over by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandoverCause {
+    FullDisk,
+    SlowDisk,
+    Starved,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
     /// Whether the disk is full or nearly full.
@@ -33,6 +41,8 @@ pub(crate) struct Handover {
     backoff_until: BTreeMap<u64, u64>,
     /// The member that is taking over because this member's disk is full or hanging.
     target: Option<u64>,
+    /// The cause of the last such handover, until the I/O layer takes it.
+    cause: Option<HandoverCause>,
     /// The caller waiting for a requested transfer, and the transfer's target.
     requested: Option<(Token, u64)>,
 }
@@ -155,8 +165,18 @@ impl StateMachine {
         let is_eligible = |member| is_better(member) && !self.handover.is_backed_off(member, now);
         if let Some(successor) = self.successor(now, is_eligible) {
             self.handover.set_target(successor, now);
+            self.handover.cause = Some(match (self.handover.disk_full, lags) {
+                (true, _) => HandoverCause::FullDisk,
+                (false, true) => HandoverCause::SlowDisk,
+                (false, false) => HandoverCause::Starved,
+            });
             self.member.transfer(successor);
         }
+    }
+
+    /// Returns the cause of a handover that this member has begun by itself since the last call.
+    pub fn take_handover_cause(&mut self) -> Option<HandoverCause> {
+        self.handover.cause.take()
     }
 
     /// Returns whether this leader's oldest write has outlasted a follower's by `MAX_WRITE_LAG`.

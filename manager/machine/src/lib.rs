@@ -35,6 +35,7 @@ pub use config::{
     LAG_THRESHOLD, MAX_SYSTEM_ENTRY_BYTES, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES, MachineConfig,
     SLOW_WRITE_THRESHOLD, TICK,
 };
+pub use handover::HandoverCause;
 pub use io::{
     Input, Now, Output, PeerMessage, PersistBatch, ProposeError, ReadError, RestoreError, RestoredSnapshot,
     RestoredState, SnapshotJob, StopReason, Token,
