@@ -57,6 +57,8 @@ impl Inventory {
         for dir in ["/run", "/run/netns", "/var/lib", "/etc", "/var/tmp"] {
             entries(Path::new(dir), &mut resources);
         }
+        // The first `mount` after a boot creates this directory for its own records.
+        resources.remove("file /run/mount");
         Ok(Self { resources })
     }
 
