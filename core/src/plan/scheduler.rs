@@ -359,6 +359,9 @@ impl Scheduler {
             {
                 // The placement may have used resources that the selector has cached.
                 selector = NodeSelector::new(&self.table, &requirements);
+            } else if self.run_successor(draft, &task, &requirements) {
+                selector = NodeSelector::new(&self.table, &requirements);
+                used = budget.min(used + self.table.len() / NODES_PER_STEP);
             } else if let Some(node) = selector.next(&self.table, &requirements) {
                 let generic = self.place(&node, &requirements);
                 selector.placed(&self.table, &node, &requirements);

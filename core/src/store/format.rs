@@ -9,7 +9,7 @@ mod specs;
 mod statuses;
 
 pub(crate) use specs::check;
-pub use specs::required;
+pub use specs::{required, service_format};
 pub use statuses::reduce;
 
 /// The format in which an upgraded cluster stays until it is finalised: that of the last release. See `upgrade`.

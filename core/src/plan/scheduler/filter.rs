@@ -269,9 +269,7 @@ fn describe_filter(filter: Filter, requirements: &Requirements) -> String {
             join(requirements.encrypted.iter().cloned())
         ),
         Filter::UserNamespace => "no private user namespaces".to_owned(),
-        Filter::Version => {
-            "Shoal must be upgraded for a seccomp profile, bind-recursive or project data".to_owned()
-        }
+        Filter::Version => "Shoal must be upgraded for a setting that the service uses".to_owned(),
         Filter::Resources => {
             let Resources { cpu, memory } = requirements.resources;
             let cpu = (cpu.0 > 0).then(|| format!("{} cpus", cores(cpu)));

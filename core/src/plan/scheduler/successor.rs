@@ -1,11 +1,12 @@
-//! Places a task that is blocked only by the running task it replaces, as in a start-first update.
+//! Places a task that replaces a running one, as in a start-first update.
 //!
-//! The predecessor does not count against the limit of replicas per node. Host ports and reservations cannot
-//! be shared, so a predecessor that holds them is stopped first.
+//! The predecessor counts neither for the spread nor against the limit of replicas per node. Host ports and reservations
+//! cannot be shared, so a predecessor that holds them is stopped first if no other node has room.
 
 use super::{
     Requirements, Scheduler, assign,
     filter::{self, Filter},
+    rank::NodeSelector,
     table::NodeInfo,
 };
 use crate::{
@@ -20,6 +21,25 @@ use crate::{
 use std::sync::Arc;
 
 impl Scheduler {
+    /// Places a task where it will be best once its predecessor has stopped. Returns whether it has one, and was placed.
+    pub(super) fn run_successor(
+        &mut self,
+        draft: &mut Draft<'_>,
+        task: &Task,
+        requirements: &Requirements,
+    ) -> bool {
+        let Some(old_node) = predecessor(draft.view(), task).and_then(|old| old.node.clone()) else {
+            return false;
+        };
+        let select = |table: &_| NodeSelector::new(table, requirements).next(table, requirements);
+        let Some(node) = self.table.without_replica(&old_node, &task.service, select) else {
+            return false;
+        };
+        let generic = self.place(&node, requirements);
+        assign(draft, task, node, generic);
+        true
+    }
+
     /// Tries to place an unschedulable task on its predecessor's node. Returns whether it was placed.
     pub(super) fn run_in_place(
         &mut self,

@@ -232,6 +232,33 @@ impl NodeTable {
         }
     }
 
+    /// Calls `read` while the node counts one replica of the service less. Its ports and reservations stay taken.
+    pub(super) fn without_replica<T>(
+        &mut self,
+        id: &NodeId,
+        service: &ServiceId,
+        read: impl FnOnce(&Self) -> T,
+    ) -> T {
+        let count = self.get(id).map_or(0, |entry| entry.tasks_of(service));
+        self.set_replicas(id, service, count.saturating_sub(1));
+        let result = read(self);
+        self.set_replicas(id, service, count);
+        result
+    }
+
+    fn set_replicas(&mut self, id: &NodeId, service: &ServiceId, count: u32) {
+        let Some(mut entry) = self.nodes.remove(id) else {
+            return;
+        };
+        self.unrank(&entry);
+        entry.tasks = entry.tasks + count - entry.services.remove(service).unwrap_or(0);
+        entry
+            .services
+            .extend((count > 0).then(|| (service.clone(), count)));
+        self.rank(&entry);
+        self.nodes.insert(id.clone(), entry);
+    }
+
     /// Accounts for a newly placed task and returns its generic resources.
     pub(crate) fn place(&mut self, id: &NodeId, requirements: &Requirements) -> GenericResources {
         let Some(mut entry) = self.nodes.remove(id) else {

@@ -167,7 +167,8 @@ fn stack_format(spec: &StackSpec) -> u32 {
     ])
 }
 
-fn service_format(spec: &ServiceSpec) -> u32 {
+/// Returns the oldest format that can store the spec.
+pub fn service_format(spec: &ServiceSpec) -> u32 {
     let ServiceSpec {
         name: _,
         labels: _,
