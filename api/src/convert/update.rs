@@ -6,11 +6,11 @@
 use super::Malformed;
 use crate::v1;
 use shoal_core::{
-    model::{ClusterSpec, ServiceSpec},
+    model::{ClusterSpec, ServiceSpec, UserNamespace},
     plan::upgrade,
     store::{
         ENTRY_VERSION,
-        format::{ISOLATION, older_clients},
+        format::{PREVIOUS_RELEASE, older_clients, service_format},
     },
 };
 
@@ -83,17 +83,60 @@ impl v1::UpdateClusterRequest {
 }
 
 impl v1::VersionResponse {
-    /// Checks that the cluster can store a private user namespace. A client must ask before it sends one, because a leader of
-    /// release 0.3 would drop the field and run the container with the host's users.
-    pub fn check_user_namespaces(&self) -> Result<(), tonic::Status> {
-        if self.entry_format >= ISOLATION {
+    /// Returns whether a client must call `check_service` before it sends the spec. A leader of release 0.3 would drop the
+    /// fields that it does not know, and report success.
+    pub fn is_needed_for(spec: &ServiceSpec) -> bool {
+        needed_format(spec) > PREVIOUS_RELEASE
+    }
+
+    /// Checks that the cluster can store all of the spec.
+    pub fn check_service(&self, spec: &ServiceSpec) -> Result<(), tonic::Status> {
+        if !Self::is_needed_for(spec) || self.entry_format >= needed_format(spec) {
             return Ok(());
         }
-        let rejection = upgrade::unsupported(self.entry_format, "private user namespaces");
+        let feature = match spec.task.container.has_private_users() {
+            true => "private user namespaces",
+            false => "part of this request",
+        };
+        let rejection = upgrade::unsupported(self.entry_format, feature);
         Err(super::status(super::refusal_details(rejection)))
     }
 }
 
+/// The host's user namespace needs no format, because it is the only one in older formats.
+fn needed_format(spec: &ServiceSpec) -> u32 {
+    let mut spec = spec.clone();
+    spec.task
+        .container
+        .user_namespace
+        .take_if(|it| *it == UserNamespace::Host);
+    service_format(&spec)
+}
+
 fn missing_spec() -> Malformed {
     Malformed::new("spec", "is missing")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use shoal_core::model::HttpRoute;
+
+    #[test]
+    fn a_setting_that_an_older_leader_would_drop_is_refused() {
+        let cluster = |entry_format| v1::VersionResponse {
+            entry_format,
+            ..v1::VersionResponse::default()
+        };
+        let mut spec = ServiceSpec::default();
+        spec.routing.routes.push(HttpRoute::default());
+        spec.task.container.user_namespace = Some(UserNamespace::Host);
+        // A leader of release 0.3 states no format.
+        assert!(cluster(0).check_service(&spec).is_ok());
+        spec.routing.routes[0].options.error_page = Some("Sorry".to_owned());
+        let refusal = cluster(0).check_service(&spec).unwrap_err();
+        assert!(refusal.message().contains("older version"), "{refusal}");
+        assert!(cluster(PREVIOUS_RELEASE).check_service(&spec).is_err());
+        assert!(cluster(ENTRY_VERSION).check_service(&spec).is_ok());
+    }
 }

@@ -186,6 +186,8 @@ fn clients_send_no_user_namespace_to_a_cluster_that_could_drop_it() {
             entry_format,
             ..v1::VersionResponse::default()
         };
-        assert_eq!(version.check_user_namespaces().is_ok(), is_supported);
+        let mut spec = shoal_core::model::ServiceSpec::default();
+        spec.task.container.user_namespace = Some(shoal_core::model::UserNamespace::Private);
+        assert_eq!(version.check_service(&spec).is_ok(), is_supported);
     }
 }

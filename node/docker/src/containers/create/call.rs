@@ -56,9 +56,9 @@ pub(in crate::containers) async fn create(app: App, request: Request) -> Result<
         kernel,
     )?;
     implicit_cluster::ensure(&app).await?;
-    if parsed.spec.task.container.has_private_users() {
+    if v1::VersionResponse::is_needed_for(&parsed.spec) {
         let version = app.shoald.control().version(v1::VersionRequest {}).await?;
-        version.get_ref().check_user_namespaces()?;
+        version.get_ref().check_service(&parsed.spec)?;
     }
     crate::networks::members::merge_primary(&app, &mut parsed.spec.task.networks).await;
     links::join(&app, &mut parsed.spec, &parsed.links).await?;
