@@ -62,13 +62,13 @@ pub(super) async fn resolve(host: HostArgs, command: &mut Command) -> Result<Cli
             .map(|name| name.clone()),
     );
     // The command itself reports a cluster that cannot be reached, and does not depend on a valid compose file.
-    let Some(project) = (!names.is_empty())
+    let Some(mut project) = (!names.is_empty())
         .then(|| project(&host).ok().flatten())
         .flatten()
     else {
         return Ok(client);
     };
-    let Some(found) = find_services(&host, &client, &project, &names).await? else {
+    let Some(found) = find_services(&host, &client, &mut project, &names).await? else {
         return Ok(client);
     };
     if let Some(replacement) = for_services(command, &names, &found)? {
@@ -107,7 +107,7 @@ struct NamedServices {
 async fn find_services(
     host: &HostArgs,
     other: &Client,
-    project: &Project,
+    project: &mut Project,
     names: &[String],
 ) -> Result<Option<NamedServices>> {
     let cluster = host.for_project(Some(project)).await?;
@@ -128,10 +128,16 @@ async fn find_services(
         return Ok(None);
     }
     let full_names = expand(other.connect().await.ok().as_ref(), project, names).await;
+    let place = host.selected_context().unwrap_or_else(|| "SHOAL_HOST".to_owned());
     let Some(name) = full_names.values().next() else {
+        // The name keeps its literal meaning, although the user may have meant the project's service.
+        let declared = project.peek().map(|it| it.all).unwrap_or_default();
+        let is_declared = |name: &&String| name.split('.').next().is_some_and(|it| declared.contains(it));
+        if let Some(name) = names.iter().find(is_declared) {
+            note_line(&format!("Looking for {name} on {place}, outside this project"));
+        }
         return Ok(None);
     };
-    let place = host.selected_context().unwrap_or_else(|| "SHOAL_HOST".to_owned());
     // On a machine without a cluster, the command can mean no other one.
     if local::exists() {
         let message =

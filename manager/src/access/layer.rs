@@ -176,6 +176,9 @@ fn tag_response<Out: Default>(mut response: Response<Out>, request_id: &str, pat
         let mut details = error_details(&error);
         if details.message.is_empty() && error.code() == tonic::Code::Unimplemented {
             details.message = format!("{path} is not served here");
+            if path.starts_with("/shoal.v1.Bootstrap/") {
+                "run this command on the node itself, with `--context default`".clone_into(&mut details.hint);
+            }
         }
         tracing::debug!(refusal = %details.message, "call failed");
         if details.request_id.is_empty() {

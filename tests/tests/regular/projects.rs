@@ -153,6 +153,11 @@ fn a_target_has_its_own_files_and_keeps_its_routes() -> Result<()> {
         "shoal context import prod /srv/context; shoal context use prod; ! shoal up -d",
         &["no daemon"],
     )?;
+    expect(
+        &laptop,
+        "! shoal exec web true; ! shoal cluster join 10.0.0.1",
+        &["web on prod, outside this project", "on the node itself"],
+    )?;
     let parts = [
         "Stack staging on prod, from compose.yaml, compose.prod.yaml",
         "reads .env",

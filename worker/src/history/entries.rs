@@ -104,8 +104,13 @@ pub(super) fn between(old: Option<&PostedReport>, new: &PostedReport) -> Vec<Ent
     let old = old
         .map(|old| &old.report)
         .filter(|old| old.attempt == report.attempt);
-    if report.pid.is_some() && !report.state.is_terminal() && old.is_none_or(|old| old.pid.is_none()) {
-        let detail = format!("started with revision {}", new.task.revision);
+    // A task that an earlier release stored has no revision, and may have run long before its first report.
+    let is_new = old.map_or(new.task.revision != 0, |old| old.pid.is_none());
+    if report.pid.is_some() && !report.state.is_terminal() && is_new {
+        let detail = match new.task.revision {
+            0 => "started".to_owned(),
+            revision => format!("started with revision {revision}"),
+        };
         entries.push(Entry::of_task(new, new.wall, "start", &detail, false));
     }
     if report.state.is_terminal() && old.is_none_or(|old| !old.state.is_terminal()) {

@@ -312,7 +312,7 @@ async fn preview(
     anyhow::ensure!(
         !(is_old && needs_new_leader(request)),
         "the managers run an older release, which cannot deploy this way; upgrade them, or on this machine run `shoal dev down` \
-         and `shoal dev up`"
+         and `shoal dev up`, after you have saved the files of anonymous volumes with `shoal cp`, because that restart deletes them"
     );
     if request.default_backups && is_old {
         let mut spec = StackSpec::try_from(request.spec.take().unwrap_or_default())?;

@@ -62,7 +62,7 @@ pub(crate) async fn run(client: &Client, command: MaintenanceCommand) -> Result<
                 "the change is stored, but these nodes have not confirmed it: {}",
                 one_line(&unconfirmed.join(", "))
             ),
-            "The other nodes apply it, and these will once they reach a manager. See `shoal status`.",
+            "The other nodes apply it, and these will once they run this release and reach a manager. See `shoal status`.",
         ));
     }
     print(&format!("The routes of {} {state}.\n", one_line(&stack)))
