@@ -10,6 +10,10 @@ use super::LogError;
 /// Bound on directory entries, far above any realistic `max_files`.
 const MAX_ENTRIES: usize = 4096;
 
+/// Maximum directory listings while waiting for two identical ones in a row. A rotation is only a few
+/// renames.
+pub(super) const MAX_LISTINGS: u32 = 16;
+
 /// Identifies a file by device and inode, because rotation changes its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileId {
@@ -75,6 +79,22 @@ impl LogFiles {
         }
         generations.sort_by_key(|(generation, _)| std::cmp::Reverse(*generation));
         Ok(generations)
+    }
+
+    /// Calls `read` with the generations, and again if a rotation has meanwhile given their numbers to other files.
+    pub(super) fn between_rotations<T>(
+        &self,
+        mut read: impl FnMut(&[(u32, FileId)]) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
+        let mut listing = self.generations()?;
+        for _ in 1..MAX_LISTINGS {
+            let result = read(&listing)?;
+            let before = std::mem::replace(&mut listing, self.generations()?);
+            if before == listing {
+                return Ok(result);
+            }
+        }
+        read(&listing)
     }
 
     /// Opens a generation. Returns `None` if it does not exist.

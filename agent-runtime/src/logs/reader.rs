@@ -8,13 +8,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::files::{LogFiles, OpenLogFile};
+use super::files::{LogFiles, MAX_LISTINGS, OpenLogFile};
 use super::skip::Skipper;
 use super::{LogError, LogRecord, record, tail};
-
-/// Maximum directory listings while waiting for two identical ones in a row. A rotation is only a few
-/// renames.
-const MAX_LISTINGS: u32 = 16;
 
 /// The result of one read step.
 #[derive(Debug, PartialEq, Eq)]
@@ -188,12 +184,10 @@ impl Reader {
 }
 
 fn open_oldest(files: &LogFiles) -> Result<Option<OpenLogFile>, LogError> {
-    for (generation, _) in files.generations()? {
-        if let Some(open) = files.open(generation)? {
-            return Ok(Some(open));
-        }
-    }
-    Ok(None)
+    files.between_rotations(|listing| {
+        let mut opened = listing.iter().map(|(generation, _)| files.open(*generation));
+        opened.find_map(Result::transpose).transpose()
+    })
 }
 
 /// Fills `buffer` from `offset`, stopping at EOF. Returns the number of bytes read.

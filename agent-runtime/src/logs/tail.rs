@@ -2,7 +2,7 @@
 //! length. Called once before a reader starts. Uses blocking I/O and buffers at most one block and one
 //! record.
 
-use super::files::{LogFiles, OpenLogFile};
+use super::files::{FileId, LogFiles, OpenLogFile};
 use super::reader::read_at;
 use super::{LogError, record};
 
@@ -12,16 +12,22 @@ const BLOCK_BYTES: u64 = 64 * 1024;
 /// Returns the file and offset at which the last `lines` lines start, or `None` if there is no file. A line
 /// split across records counts once, and so does a final unterminated line.
 pub(super) fn find_start(files: &LogFiles, lines: u64) -> Result<Option<(OpenLogFile, u64)>, LogError> {
-    let mut newest_first = files.generations()?;
-    newest_first.reverse();
+    files.between_rotations(|listing| find_in(files, listing, lines))
+}
+
+fn find_in(
+    files: &LogFiles,
+    listing: &[(u32, FileId)],
+    lines: u64,
+) -> Result<Option<(OpenLogFile, u64)>, LogError> {
     let mut counter = Counter {
         limit: lines,
         seen: 0,
         at_log_end: true,
     };
     let mut position = None;
-    for (generation, _) in newest_first {
-        let Some(open) = files.open(generation)? else {
+    for (generation, _) in listing.iter().rev() {
+        let Some(open) = files.open(*generation)? else {
             continue;
         };
         let (offset, enough) = scan(&open, &mut counter)?;

@@ -327,6 +327,22 @@ async fn follows_single_file_log() {
     }
 }
 
+#[test]
+fn a_rotation_after_the_listing_does_not_hide_the_oldest_file() {
+    let mut writer = Writer::new();
+    writer.write("first\n");
+    let (files, mut has_rotated) = (files::LogFiles::new(&writer.directory, ID), false);
+    let oldest = files.generations().unwrap()[0].1;
+    let opened = files.between_rotations(|listing| {
+        if !std::mem::replace(&mut has_rotated, true) {
+            writer.rotate(10);
+            writer.write("second\n");
+        }
+        files.open(listing[0].0)
+    });
+    assert_eq!(opened.unwrap().unwrap().identity, oldest);
+}
+
 /// Follows a log while a concurrent writer rotates it rapidly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_writer_causes_no_loss_or_duplicates() {
