@@ -155,7 +155,7 @@ fn a_target_has_its_own_files_and_keeps_its_routes() -> Result<()> {
     )?;
     expect(
         &laptop,
-        "! shoal exec web true; ! shoal cluster join 10.0.0.1",
+        "unset SHOAL_HOST; ! shoal exec web true; ! shoal cluster join 198.51.100.11",
         &["web on prod, outside this project", "on the node itself"],
     )?;
     let parts = [

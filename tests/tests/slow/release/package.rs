@@ -76,7 +76,7 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
 
     let root = Root::new(dir.path().join("root"))?;
     root.dpkg("--install", &deb)?;
-    for file in FILES {
+    for file in FILES.into_iter().chain(["etc/needrestart/conf.d/shoal.conf"]) {
         ensure!(root.has(file), "{file} is missing");
     }
     for page in MAN_PAGES {
@@ -133,8 +133,11 @@ fn check_tarball(packages: &Path, version: &str) -> Result<()> {
     for page in MAN_PAGES {
         ensure!(pages.contains(&format!("{name}/{page}").as_str()), "{pages:?}");
     }
-    let mut expected: Vec<_> = FILES.iter().map(|file| format!("{name}/{file}")).collect();
-    expected.insert(0, format!("{name}/INSTALL"));
+    let expected = FILES
+        .into_iter()
+        .chain(["INSTALL", "usr/share/shoal/needrestart.conf"]);
+    let mut expected = Vec::from_iter(expected.map(|file| format!("{name}/{file}")));
+    expected.sort();
     ensure!(files == expected, "{files:?}");
     Ok(())
 }
