@@ -16,6 +16,8 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Size of `/dev/vdb`, which starts empty, and of `/dev/vdc`, which carries the input of `feed`.
 const DATA_DISK_BYTES: u64 = 4 << 30;
+/// Enough for a kernel's report of a crash.
+const CONSOLE_LINES: usize = 120;
 
 /// The operating system of a machine.
 #[derive(Clone, Copy, Debug)]
@@ -156,6 +158,14 @@ impl Machine {
             ensure!(self.wait_booted()? != before);
             Ok(())
         })
+    }
+
+    /// Returns the last lines of the serial console, where a kernel that has crashed leaves its reason.
+    pub fn console(&self) -> String {
+        let bytes = std::fs::read(self.dir.path().join("console")).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = Vec::from_iter(text.lines());
+        lines[lines.len().saturating_sub(CONSOLE_LINES)..].join("\n")
     }
 
     /// Runs a shell script as root, which must succeed, and returns its trimmed output.

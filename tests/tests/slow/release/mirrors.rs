@@ -206,7 +206,7 @@ fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
             .each_ref()
             .map(|it| {
                 it.run("journalctl -u shoald -n 30; dmesg | tail -20; cat /proc/drbd")
-                    .unwrap_or_default()
+                    .unwrap_or_else(|error| format!("{error:#}\n{}", it.console()))
             })
             .join("\n")
     })
