@@ -73,6 +73,8 @@ pub struct Liveness {
     grace_until: Timestamp,
     /// Overdue nodes that were already reported as silent.
     silent: BTreeSet<NodeId>,
+    /// The original expiries of the nodes that were postponed since their last heartbeat.
+    postponed: BTreeMap<NodeId, Timestamp>,
 }
 
 /// The state changes to store for overdue nodes.
@@ -124,21 +126,27 @@ impl Liveness {
     /// Ensures that a tracked node has at least the rest of its heartbeats, after this much silence.
     pub fn postpone(&mut self, node: &NodeId, now: Timestamp, silence: Duration, period: Duration) {
         let rest = (period * MAX_MISSED_HEARTBEATS).saturating_sub(silence);
-        let is_earlier = |expiry: &Timestamp| *expiry < now.after(rest);
-        if !rest.is_zero() && self.expiries.get(node).is_some_and(is_earlier) {
+        if let Some(&expiry) = self.expiries.get(node)
+            && !rest.is_zero()
+            && expiry < now.after(rest)
+        {
+            let original = self.postponed.get(node).copied().unwrap_or(expiry);
             self.expire_at(node.clone(), now.after(rest));
+            self.postponed.insert(node.clone(), original);
         }
     }
 
     /// Stops tracking a node that is known to be down or removed.
     pub fn forget(&mut self, node: &NodeId) {
         self.silent.remove(node);
+        self.postponed.remove(node);
         if let Some(at) = self.expiries.remove(node) {
             self.by_expiry.remove(&(at, node.clone()));
         }
     }
 
     fn expire_at(&mut self, node: NodeId, at: Timestamp) {
+        self.postponed.remove(&node);
         if let Some(old) = self.expiries.insert(node.clone(), at) {
             self.by_expiry.remove(&(old, node.clone()));
         }
@@ -154,7 +162,7 @@ impl Liveness {
         }
         // Also count nodes that expire within the next period: nodes that went silent together expire up to
         // one period apart.
-        let late = self.expiring_by(now.after(period)).len();
+        let late = self.count_late(now.after(period));
         let total = self.expiries.len();
         // True for the only node of a cluster too, since no other node could take over its tasks.
         let together = late > max_down_together(total);
@@ -184,6 +192,15 @@ impl Liveness {
             down: overdue,
             ..LivenessVerdicts::default()
         }
+    }
+
+    /// Counts the nodes that expire by this time, or would have without a postponement. Otherwise one large outage could pass for
+    /// two small ones.
+    fn count_late(&self, at: Timestamp) -> usize {
+        let postponed = self.postponed.iter().filter(|(_, original)| **original <= at);
+        let mut late = BTreeSet::from_iter(self.expiring_by(at));
+        late.extend(postponed.map(|(node, _)| node.clone()));
+        late.len()
     }
 
     /// Ends the eviction pause.
@@ -244,6 +261,24 @@ mod tests {
             for node in nodes {
                 liveness.heartbeat(node, at(second), PERIOD);
             }
+        }
+    }
+
+    #[test]
+    fn a_postponed_node_counts_among_the_silent_ones_until_its_next_heartbeat() {
+        for has_returned in [false, true] {
+            let (mut liveness, nodes) = cluster(6);
+            send_heartbeats(&mut liveness, &nodes, 1, 1);
+            send_heartbeats(&mut liveness, &nodes[3..], 2, 4);
+            for second in 2..=4 {
+                liveness.postpone(&nodes[2], at(second), Duration::ZERO, PERIOD);
+            }
+            if has_returned {
+                liveness.heartbeat(&nodes[2], at(4), PERIOD);
+            }
+            let verdicts = liveness.evaluate(at(4), PERIOD);
+            let expected = if has_returned { (2, 0) } else { (0, 2) };
+            assert_eq!((verdicts.down.len(), verdicts.silent.len()), expected);
         }
     }
 

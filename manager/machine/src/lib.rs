@@ -287,6 +287,7 @@ impl StateMachine {
         match input {
             Input::Tick => {
                 self.member.tick(self.slowdown());
+                self.excuse_relayed_nodes(now);
                 self.maybe_snapshot(now);
             }
             Input::Wake => self.resume_backlog(),

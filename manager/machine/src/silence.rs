@@ -3,8 +3,10 @@
 //! An overloaded machine can keep a manager from running for longer than an election timeout, but its kernel still
 //! accepts TCP connections. The I/O layer probes each silent member that way. While the probes succeed, Raft does not
 //! time out on the member, up to `MAX_SILENCE`. A member that has crashed or lost power fails the probe, so it is
-//! replaced without delay. The time for which the leader waits does not count against the nodes whose heartbeats that member relays.
+//! replaced without delay. The time for which the leader waits does not count against that member's own node.
 //!
+//! The nodes whose heartbeats a silent member relays also get up to `MAX_SILENCE`, whether or not its host answers. They use that
+//! time to connect to another manager.
 //! The silence that causes an election also counts as missed heartbeats of the previous leader's node.
 
 use super::{
@@ -28,6 +30,16 @@ pub(crate) struct Contacts {
     suspect: Option<u64>,
     /// The member that relayed each node's last heartbeat, and the time of its arrival.
     relays: BTreeMap<NodeId, (u64, u64)>,
+    /// The last heartbeat response of each recent follower.
+    responses: BTreeMap<u64, Response>,
+}
+
+/// Times in monotonic nanoseconds.
+#[derive(Debug)]
+struct Response {
+    arrived: u64,
+    /// When the clock was last stopped for the follower's nodes.
+    excused: u64,
 }
 
 /// Times in monotonic nanoseconds.
@@ -43,6 +55,10 @@ impl Contacts {
         let is_leader = self.leader.is_some_and(|(leader, _)| leader == message.from);
         if is_leader || message.get_msg_type() == MessageType::MsgHeartbeat {
             self.leader = Some((message.from, now.mono_ns));
+        }
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+            let (arrived, excused) = (now.mono_ns, now.mono_ns);
+            self.responses.insert(message.from, Response { arrived, excused });
         }
         match message.get_msg_type() {
             MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
@@ -102,13 +118,17 @@ impl StateMachine {
     }
 
     fn report_predecessor(&mut self, member: u64, silence: Duration, now: Now) {
-        let view = self.store.view();
-        let node = view
-            .nodes()
-            .find(|node| node.manager.as_ref().is_some_and(|it| it.raft_id == member));
-        if let Some(node) = node.map(|node| node.id.clone()) {
+        if let Some(node) = self.node_of(member) {
             self.notify_planner(PlannerInput::Predecessor { node, silence }, now);
         }
+    }
+
+    fn node_of(&self, member: u64) -> Option<NodeId> {
+        let view = self.store.view();
+        let node = view
+            .managers()
+            .find(|node| node.manager.as_ref().is_some_and(|it| it.raft_id == member));
+        node.map(|node| node.id.clone())
     }
 
     pub(crate) fn host_alive(&mut self, member: u64, now: Now) {
@@ -117,9 +137,12 @@ impl StateMachine {
             && now.since(contact.heartbeat) < limit
         {
             contact.alive = now.mono_ns;
-            let silent_since = contact.heartbeat;
             self.member.keep_waiting_for(member);
-            self.excuse_nodes_of(member, silent_since, now);
+            // Its worker stalls with it, whichever manager has that worker's session.
+            if let Some(node) = self.node_of(member) {
+                let silence = Duration::ZERO;
+                self.notify_planner(PlannerInput::Delayed { node, silence }, now);
+            }
         }
     }
 
@@ -132,13 +155,26 @@ impl StateMachine {
         }
     }
 
-    /// Stops the clock for the nodes whose heartbeats may be waiting in a member that has been silent since the given time.
+    /// Stops the clock for the other nodes whose heartbeats pass through a silent follower.
+    pub(crate) fn excuse_relayed_nodes(&mut self, now: Now) {
+        let limit = MAX_SILENCE * self.slowdown();
+        let responses = &mut self.contacts.responses;
+        responses.retain(|_, response| now.since(response.arrived) < limit);
+        let mut silent = Vec::new();
+        for (member, response) in responses {
+            if now.since(response.excused) >= PROBE_AFTER {
+                response.excused = now.mono_ns;
+                silent.push((*member, response.arrived));
+            }
+        }
+        for (member, silent_since) in silent {
+            self.excuse_nodes_of(member, silent_since, now);
+        }
+    }
+
     fn excuse_nodes_of(&mut self, member: u64, silent_since: u64, now: Now) {
-        let relayed = self
-            .contacts
-            .relays
-            .iter()
-            .filter(|(_, (relay, _))| *relay == member);
+        let (own, relays) = (self.node_of(member), self.contacts.relays.iter());
+        let relayed = relays.filter(|(node, (relay, _))| *relay == member && own.as_ref() != Some(node));
         let inputs = Vec::from_iter(relayed.map(|(node, (_, at))| PlannerInput::Delayed {
             node: node.clone(),
             silence: Duration::from_nanos(silent_since.saturating_sub(*at)),

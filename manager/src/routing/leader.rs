@@ -280,12 +280,13 @@ async fn leader_replaced(mut state: watch::Receiver<LeaderState>, leader: u64) {
 
 fn no_leader() -> Status {
     let message = format!(
-        "the cluster has had no leader for {} s: a majority of the managers must run and reach each other",
+        "this manager has had no leader for {} s: a majority of the managers must run and reach each other",
         LEADER_TIMEOUT.as_secs()
     );
     status(Details::new(ErrorCode::Unavailable, message).with_hint(
-        "run `shoal cluster info` on each manager to see its problems; one that has missed a rotation of the \
-         root CA must join again; if the others are permanently lost, `shoal cluster recover` continues with this one",
+        "it may be the only one that is cut off, so run `shoal cluster info` on each manager to see its problems; one that \
+         has missed a rotation of the root CA must join again; if the others are permanently lost, `shoal cluster recover` \
+         continues with this one",
     ))
 }
 

@@ -19,11 +19,18 @@ struct Nodes(Vec<(u64, NodeId)>);
 
 impl Nodes {
     fn new(lab: &mut Lab, members: [u64; 5]) -> Self {
+        Self::sorted_by(lab, members, |_| ())
+    }
+
+    /// Orders the nodes by a key of their Raft ID.
+    fn sorted_by<K: Ord>(lab: &mut Lab, members: [u64; 5], key: impl Fn(u64) -> K) -> Self {
         for number in 2..=5 {
             lab.announce(1, number, ENTRY_VERSION);
         }
         let view = lab.machine(1).view();
-        let nodes: Vec<NodeId> = view.nodes().map(|node| node.id.clone()).collect();
+        let mut nodes = Vec::from_iter(view.nodes());
+        nodes.sort_by_key(|node| key(node.manager.as_ref().unwrap().raft_id));
+        let nodes = nodes.into_iter().map(|node| node.id.clone());
         let nodes = Self(members.into_iter().zip(nodes).collect());
         for (member, node) in &nodes.0 {
             let (node, description) = (node.clone(), Box::default());
@@ -35,17 +42,16 @@ impl Nodes {
     /// Advances time while the `alive` nodes send heartbeats.
     fn run_heartbeats(&self, lab: &mut Lab, alive: &[usize], periods: u32) {
         for _ in 0..periods {
-            for index in alive {
-                let (member, node) = self.0[*index].clone();
-                lab.input(
-                    member,
-                    Input::Heartbeat {
-                        node,
-                        applied_tables: None,
-                    },
-                );
-            }
+            self.send_heartbeats(lab, alive);
             lab.tick(HEARTBEAT_TICKS);
+        }
+    }
+
+    fn send_heartbeats(&self, lab: &mut Lab, alive: &[usize]) {
+        for index in alive {
+            let (member, node) = self.0[*index].clone();
+            let applied_tables = None;
+            lab.input(member, Input::Heartbeat { node, applied_tables });
         }
     }
 
@@ -159,37 +165,52 @@ fn nodes_of_a_lagging_manager_are_not_marked_down() {
     }
 }
 
-/// Pauses member 2 for some heartbeat periods. Meanwhile its host answers every probe, and only nodes 3 and 4 send heartbeats.
-fn stall_relay(lab: &mut Lab, nodes: &Nodes, periods: u32) {
+/// Silences member 2 for some heartbeat periods, in which only the `alive` nodes send heartbeats.
+fn silence_follower(lab: &mut Lab, nodes: &Nodes, alive: &[usize], is_host_up: bool, periods: u32) {
     lab.paused.insert(2);
     for _ in 0..periods {
-        for (member, node) in nodes.0[3..].iter().cloned() {
-            lab.input(
-                member,
-                Input::Heartbeat {
-                    node,
-                    applied_tables: None,
-                },
-            );
-        }
+        nodes.send_heartbeats(lab, alive);
         for _ in 0..HEARTBEAT_TICKS {
             lab.tick(1);
             for member in lab.machine(1).silent_members(lab.now()).into_keys() {
-                lab.input(1, Input::HostAlive { member });
+                if is_host_up {
+                    lab.input(1, Input::HostAlive { member });
+                }
             }
         }
     }
 }
 
-#[test]
-fn the_stall_of_a_manager_does_not_count_against_its_nodes() {
+/// Returns a cluster in which node 0 is that of member 2.
+fn with_followers_node(members: [u64; 5]) -> (Lab, Nodes) {
     let mut lab = Lab::with_voters(3);
-    let nodes = Nodes::new(&mut lab, [2, 2, 3, 3, 1]);
-    // Node 1 fails before the stall, and node 2, which has another manager, during it.
-    nodes.run_heartbeats(&mut lab, &[0, 2, 3, 4], 4);
-    stall_relay(&mut lab, &nodes, 4);
-    let states = |lab: &Lab| [0, 1, 2].map(|index| nodes.state(lab, 1, index));
-    assert_eq!(states(&lab), [NodeState::Ready, NodeState::Down, NodeState::Down]);
-    stall_relay(&mut lab, &nodes, 3);
-    assert_eq!(states(&lab), [NodeState::Down; 3], "the wait has a limit");
+    let nodes = Nodes::sorted_by(&mut lab, members, |member| member != 2);
+    nodes.run_heartbeats(&mut lab, &[0, 1, 2, 3, 4], 4);
+    (lab, nodes)
+}
+
+#[test]
+fn the_silence_of_a_manager_counts_against_its_own_node_only_if_its_host_is_silent_too() {
+    for session in [1, 2, 3] {
+        for (is_host_up, state) in [(true, NodeState::Ready), (false, NodeState::Down)] {
+            let (mut lab, nodes) = with_followers_node([session, 3, 3, 3, 1]);
+            silence_follower(&mut lab, &nodes, &[1, 2, 3, 4], is_host_up, 4);
+            assert_eq!(nodes.state(&lab, 1, 0), state, "{session}");
+            silence_follower(&mut lab, &nodes, &[1, 2, 3, 4], is_host_up, 4);
+            assert_eq!(nodes.state(&lab, 1, 0), NodeState::Down, "the wait has a limit");
+        }
+    }
+}
+
+#[test]
+fn the_silence_of_a_manager_does_not_count_against_the_nodes_that_it_relays() {
+    for is_host_up in [true, false] {
+        // Node 1 loses its manager, and node 2, which has another manager, fails at the same time.
+        let (mut lab, nodes) = with_followers_node([3, 2, 3, 3, 1]);
+        let states = |lab: &Lab| [1, 2].map(|index| nodes.state(lab, 1, index));
+        silence_follower(&mut lab, &nodes, &[0, 3, 4], is_host_up, 4);
+        assert_eq!(states(&lab), [NodeState::Ready, NodeState::Down]);
+        silence_follower(&mut lab, &nodes, &[0, 3, 4], is_host_up, 3);
+        assert_eq!(states(&lab), [NodeState::Down; 2], "the wait has a limit");
+    }
 }

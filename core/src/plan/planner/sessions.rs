@@ -46,7 +46,7 @@ pub enum PlannerInput {
         node: NodeId,
         silence: std::time::Duration,
     },
-    /// The node's heartbeats may be waiting in a slow manager. Only this much of its silence is known to be its own.
+    /// The node's heartbeats pass through a manager that is silent. Only this much of its silence is known to be its own.
     Delayed {
         node: NodeId,
         silence: std::time::Duration,
