@@ -222,10 +222,12 @@ impl Path {
         }
     }
 
-    /// Records a message from the node. If it was unreachable and silent, it may be back, so it is probed at once.
+    /// Records a message from the node. If it was unreachable and silent, it may be back, so it is probed at once. That
+    /// probe can be lost too, so the retry delay is reset.
     pub(super) fn record_message(&mut self, now: Instant) {
         if self.is_unreachable() && self.received_at.is_none_or(|at| at <= self.since) {
             self.probe_at = self.probe_at.min(now + CHECK_ROUND_INTERVAL);
+            self.missed_probes = MAX_MISSED_PROBES + 1;
         }
         (self.received_at, self.late) = (Some(now), false);
     }
@@ -270,12 +272,7 @@ impl Path {
         self.check_rounds = self.check_rounds.saturating_sub(1);
         if self.is_unreachable() {
             self.quality = PathQuality::default();
-            self.probe_at = now
-                + if self.down {
-                    self.idle_interval.max(PROBE_INTERVAL)
-                } else {
-                    PROBE_INTERVAL
-                };
+            self.probe_at = now + self.retry_delay();
         } else {
             self.quality.begin(self.number, sizes, now);
             self.probe_at = now + PROBE_TIMEOUT;
@@ -284,6 +281,15 @@ impl Path {
             number: self.number,
             sizes,
         }
+    }
+
+    /// Returns the delay between rounds while the node is unreachable. It starts short and doubles, because most outages end soon.
+    fn retry_delay(&self) -> Duration {
+        if self.down {
+            return self.idle_interval.max(PROBE_INTERVAL);
+        }
+        let factor = 2_u32.saturating_pow(self.missed_probes - MAX_MISSED_PROBES - 1);
+        PROBE_TIMEOUT.saturating_mul(factor).min(PROBE_INTERVAL)
     }
 
     /// Returns the delay between an acknowledged round and the next one.
@@ -394,6 +400,33 @@ mod tests {
             probed.push(node);
         }
         probed
+    }
+
+    #[test]
+    fn an_unreachable_node_is_probed_again_soon_and_then_rarely() {
+        let (mut paths, start) = (Paths::default(), Instant::now());
+        let node = IpAddr::from(Ipv4Addr::new(192, 0, 2, 1));
+        paths.set_nodes(&BTreeSet::from([node]), &BTreeSet::new(), start);
+        let lose_rounds = |paths: &mut Paths, count: usize| {
+            let delays = (0..count).map(|_| {
+                let now = paths.next_deadline().unwrap();
+                paths.begin_due_round(now).unwrap();
+                (paths.get(node).unwrap().probe_at - now).as_millis()
+            });
+            Vec::from_iter(delays)
+        };
+        assert_eq!(
+            lose_rounds(&mut paths, 8),
+            [500, 500, 500, 500, 1000, 2000, 4000, 8000]
+        );
+        assert_eq!(lose_rounds(&mut paths, 100), [10_000; 100]);
+        // Only the first message is a sign of recovery. Further ones show that the path is blocked in one direction.
+        for expected in [[1000, 2000], [4000, 8000]] {
+            let now = paths.next_deadline().unwrap();
+            paths.update(node, |path| path.record_message(now));
+            assert_eq!(lose_rounds(&mut paths, 2), expected);
+            assert!(paths.get(node).unwrap().is_unreachable());
+        }
     }
 
     #[test]

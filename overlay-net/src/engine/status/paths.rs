@@ -117,8 +117,8 @@ fn unreachable_problem(node: SocketAddr, silence: Unreachable, is_alive: bool) -
     let (node, port) = (node.ip(), node.port());
     let description = match silence {
         Unreachable::OneWay => format!(
-            "packets from the node {node} arrive here, but packets to it are lost: a firewall there or \
-             on the path drops UDP port {port}"
+            "packets from the node {node} arrive here, but packets to it are lost: unless an outage has just ended, \
+             a firewall there or on the path drops UDP port {port}"
         ),
         Unreachable::BothWays if is_alive => format!(
             "no packets get through to or from the node {node}: a firewall on either host or on the path drops UDP \
