@@ -1,7 +1,7 @@
 //! Connects the two ends of a stream: the requesting caller and the worker that dials back.
 //!
-//! A stream id is unguessable, single-use and valid only for the requested node. If the node does not dial
-//! back in time, the caller gets an error.
+//! A stream id is unguessable, single-use and valid only for the requested node. The request is repeated until the
+//! node dials back. If it does not do so in time, the caller gets an error.
 
 use super::peer_managers::PeerManagers;
 use shoal_api::{
@@ -11,6 +11,7 @@ use shoal_api::{
 use shoal_core::model::{IdGen, NodeId, RequestId};
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -27,6 +28,9 @@ const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry interval while looking for the session of a reconnecting node. Each attempt queries all other
 /// managers.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The delay before an unanswered request is repeated. It doubles each time, to spare a cluster that is only slow.
+const FIRST_REPEAT_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum number of queued requests per session. More are rejected; no client reads that many logs at once.
 const MAX_QUEUED_REQUESTS: usize = 256;
@@ -59,8 +63,6 @@ struct Inner {
 struct PendingStream {
     node: NodeId,
     pipe: oneshot::Sender<WorkerPipe>,
-    /// The request, once it has been sent to a session on this manager.
-    sent: Option<StreamRequest>,
 }
 
 /// A stream to a worker.
@@ -114,19 +116,9 @@ impl StreamBroker {
     }
 
     /// Returns the stream requests for a node's session, replacing any earlier session.
-    ///
-    /// Requests that the earlier session may have lost are resent. That is safe because a stream id is
-    /// single-use.
     pub fn requests_for(&self, node: &NodeId) -> mpsc::Receiver<StreamRequest> {
         let (sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        let mut inner = self.lock();
-        let unanswered = inner.pending.values().filter(|pending| pending.node == *node);
-        for request in unanswered.filter_map(|pending| pending.sent.clone()) {
-            if sender.try_send(request).is_err() {
-                break;
-            }
-        }
-        inner.nodes.insert(node.clone(), sender);
+        self.lock().nodes.insert(node.clone(), sender);
         requests
     }
 
@@ -139,7 +131,11 @@ impl StreamBroker {
             manager: String::new(),
         };
         self.send_request(node, &request).await?;
-        match timeout(self.dial_timeout, pipe).await {
+        let opened = tokio::select! {
+            opened = timeout(self.dial_timeout, pipe) => opened,
+            never = self.repeat(node, &request) => match never {},
+        };
+        match opened {
             Ok(Ok(pipe)) => Ok(pipe),
             Ok(Err(_)) | Err(_) => Err(OpenStreamError::Timeout {
                 node: node.clone(),
@@ -167,18 +163,29 @@ impl StreamBroker {
         }
     }
 
+    /// Repeats the request through every manager. A session that accepted it may be dead: after a power loss, a
+    /// manager keeps the old session while the node opens one with another manager. A repeat is safe because a stream
+    /// id is single-use.
+    async fn repeat(&self, node: &NodeId, request: &StreamRequest) -> Infallible {
+        let mut delay = FIRST_REPEAT_DELAY;
+        loop {
+            sleep(delay).await;
+            delay *= 2;
+            // An error is not final, because an earlier copy may still arrive.
+            drop(self.send_local(node, request.clone()));
+            if let Some(others) = &self.others {
+                others.forward(node, request.clone()).await;
+            }
+        }
+    }
+
     /// Sends a stream request to a node whose session is on this manager.
     pub(crate) fn send_local(&self, node: &NodeId, request: StreamRequest) -> Result<(), OpenStreamError> {
         let mut inner = self.lock();
         let not_connected = || OpenStreamError::NotConnected { node: node.clone() };
         let session = inner.nodes.get(node).ok_or_else(not_connected)?;
-        match session.try_send(request.clone()) {
-            Ok(()) => {
-                if let Some(pending) = inner.pending.get_mut(&request.stream) {
-                    pending.sent = Some(request);
-                }
-                Ok(())
-            }
+        match session.try_send(request) {
+            Ok(()) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => Err(OpenStreamError::Busy { node: node.clone() }),
             Err(mpsc::error::TrySendError::Closed(_)) => {
                 inner.nodes.remove(node);
@@ -195,7 +202,6 @@ impl StreamBroker {
         let pending = PendingStream {
             node: node.clone(),
             pipe,
-            sent: None,
         };
         inner.pending.insert(stream.clone(), pending);
         let guard = PendingGuard {

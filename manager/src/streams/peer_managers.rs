@@ -45,7 +45,7 @@ impl PeerManagers {
             .is_some_and(|node| node.status.state == NodeState::Ready)
     }
 
-    /// Returns true once a manager has forwarded the request to the node.
+    /// Returns true once a manager has passed the request to a session of the node.
     pub(super) async fn forward(&self, node: &NodeId, stream: StreamRequest) -> bool {
         let Some(own) = self.addresses.get(self.raft_id) else {
             return false;
@@ -66,6 +66,8 @@ impl PeerManagers {
         }
         while let Some(response) = calls.join_next().await {
             if matches!(response, Ok(Ok(true))) {
+                // That session may be dead, and another manager may have the current one.
+                calls.detach_all();
                 return true;
             }
         }

@@ -46,15 +46,20 @@ async fn rejects_requests_beyond_the_limit() {
 }
 
 #[tokio::test]
-async fn resends_request_to_next_session() {
+async fn repeats_request_to_next_session() {
     let broker = StreamBroker::new(IdGen::from_number(1));
     let [node, other] = [2, 3].map(|seed| NodeId::mint(&mut IdGen::from_number(seed)));
     let mut lost = broker.requests_for(&node);
     let mut open = Box::pin(broker.open(&node, exec()));
     assert!(futures::poll!(&mut open).is_pending());
     let request = lost.try_recv().unwrap();
-    assert!(broker.requests_for(&other).is_empty());
-    assert_eq!(broker.requests_for(&node).try_recv(), Ok(request));
+    let (unrelated, mut next) = (broker.requests_for(&other), broker.requests_for(&node));
+    let repeated = tokio::select! {
+        repeated = next.recv() => repeated,
+        _ = &mut open => None,
+    };
+    assert_eq!(repeated, Some(request));
+    assert!(unrelated.is_empty());
     drop(open);
     assert!(broker.requests_for(&node).is_empty());
 }

@@ -112,7 +112,8 @@ impl Streams {
         }
     }
 
-    async fn attach(&self, stream_id: String, address: String) -> Result<OpenStream, String> {
+    /// Returns `None` if no caller waits for the stream: it has given up, or the request was a repeat.
+    async fn attach(&self, stream_id: String, address: String) -> Result<Option<OpenStream>, String> {
         let connection = self
             .dial
             .dial_back(address)
@@ -126,10 +127,12 @@ impl Streams {
             up: Some(Up::Attached(v1::Attached { stream: stream_id })),
         };
         up.send(hello).await.map_err(|error| error.to_string())?;
-        let down = client.attach(ReceiverStream::new(queue)).await;
-        let down = down.map_err(|status| status.message().to_owned())?.into_inner();
-        let down = Incoming::Manager(Box::new(down));
-        Ok(OpenStream { up, down })
+        let down = match client.attach(ReceiverStream::new(queue)).await {
+            Ok(down) => Incoming::Manager(Box::new(down.into_inner())),
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(None),
+            Err(status) => return Err(status.message().to_owned()),
+        };
+        Ok(Some(OpenStream { up, down }))
     }
 }
 
@@ -162,14 +165,15 @@ impl ServeStreams for Streams {
             request.manager.clone()
         };
         self.executor.spawn(async move {
-            let permit = Arc::clone(&streams.permits).try_acquire_owned();
             let mut attached = match streams.attach(request.stream, address).await {
-                Ok(attached) => attached,
+                Ok(Some(attached)) => attached,
+                Ok(None) => return,
                 Err(reason) => {
                     tracing::warn!(reason, "cannot dial back for a stream");
                     return;
                 }
             };
+            let permit = Arc::clone(&streams.permits).try_acquire_owned();
             let served = match (permit, request.request) {
                 (Err(_), _) => {
                     let message = format!("{MAX_STREAMS} streams are open on this node already");
