@@ -295,5 +295,10 @@ impl MeshRoutes {
         requests.extend(routes.map(Request::SetRoute));
         let marked = self.marked.difference(&router.marked_routes).copied();
         requests.extend(marked.map(Request::SetMarkedRoute));
+        // Remove earlier addresses before the inner tunnel gets its routes. Another node may have one now, and
+        // the kernel refuses a next hop that is a local address.
+        let on_link = router.addresses.iter().filter(|it| it.link == self.address.link);
+        let earlier = on_link.filter(|it| is_mesh_address(it.address) && **it != self.address);
+        requests.extend(earlier.copied().map(Request::RemoveAddress));
     }
 }

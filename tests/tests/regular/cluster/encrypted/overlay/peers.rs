@@ -143,9 +143,37 @@ fn reused_address_of_dead_node_is_not_reported_as_blocked() -> Result<()> {
     finish(hosts)
 }
 
+#[test]
+fn a_running_node_reaches_the_node_that_took_its_earlier_address() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &["two", "three"])?;
+    deploy(&hosts, "web", &[], &[])?;
+    for (node, name, address) in [(2, "three", "198.51.100.14"), (1, "two", HOSTS[2])] {
+        set_address(&hosts[node], address)?;
+        for host in &hosts {
+            host.run("ip", "neighbour flush dev lan")?;
+        }
+        until("the networks to match", WAIT_TIMEOUT, || {
+            ensure!(
+                hosts[0]
+                    .shoal(&["node", "inspect", "--pretty", name])?
+                    .contains(address)
+            );
+            let output = String::from_utf8(hosts[0].shoal_output(&["network", "verify"])?.stdout)?;
+            ensure!(output.starts_with("The networks of 3 nodes match"), "{output}");
+            Ok(())
+        })?;
+    }
+    finish(hosts)
+}
+
 /// Kills the host's daemon and gives the host another address.
 fn renumber(host: &mut Host, address: &str) -> Result<()> {
     host.kill_daemon()?;
+    set_address(host, address)
+}
+
+fn set_address(host: &Host, address: &str) -> Result<()> {
     host.run("ip", "-4 address flush dev lan")?;
     host.run("ip", &format!("address add {address}/24 dev lan"))?;
     host.run("ip", "route replace default via 198.51.100.1").map(drop)
