@@ -23,7 +23,11 @@ pub(crate) use rm::remove_on;
 use super::{Client, NodeArg};
 use anyhow::Result;
 
+const NODE_HELP: &str = "Target node, by hostname or ID (default: the connected daemon's node for create, ls, inspect, rm and prune; \
+                         the other commands find the data in the cluster)";
+
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_arg("node", |arg| arg.help(NODE_HELP)))]
 pub(crate) struct VolumeArgs {
     #[command(flatten)]
     node: NodeArg,
