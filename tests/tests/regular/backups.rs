@@ -2,6 +2,7 @@
 
 mod disaster;
 mod freezes;
+mod hooks;
 mod missing;
 mod moves;
 mod restores;

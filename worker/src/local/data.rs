@@ -5,6 +5,7 @@
 
 mod archive;
 mod backup;
+mod hooks;
 mod registry;
 mod sources;
 mod staging;

@@ -1,28 +1,17 @@
 //! Backs up volumes: runs the hooks, and keeps the containers still during the last pass over the files.
 
+use super::hooks::{HookPlan, START_TIMEOUT};
 use super::sources::DataSource;
 use super::{DataJob, JobFailure, JobResult, Reply, Request, backups_of, end, repository_of, unexpected};
-use crate::tasks::hooks::describe_failure;
-use crate::tasks::node_runtime::run_hook;
 use futures::future::join_all;
 use shoal_agent_runtime::{ContainerId, ContainerState, DataUser};
 use shoal_api::v1;
-use shoal_core::model::{Backup, BackupHooks, Chunking, Consistency, Hook};
+use shoal_core::model::{Backup, Chunking, Consistency};
 use shoal_data_protocol::{BackupJob, BackupSource, Command, DataProcess, Event, Job};
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
-
-/// The time limit of one hook. It allows for a dump of a large database.
-const HOOK_TIMEOUT: Duration = Duration::from_secs(3600);
-
-/// How long `post_backup` hooks wait for a task that was stopped for the backup to run again.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The hooks of one service, or of any container if the name is empty.
-type ServiceHooks = (String, BackupHooks);
 
 impl DataJob {
     pub(super) async fn back_up(
@@ -33,18 +22,11 @@ impl DataJob {
         self.verify().await?;
         let sources = self.sources().await?;
         let consistency = Consistency::try_from(settings.consistency())?;
-        let mut hooks: Vec<ServiceHooks> = Vec::new();
-        for entry in &settings.hooks {
-            // Without a running container, the files are at rest and need no hook.
-            if self.hook_container(&sources, &entry.service).await?.is_some() {
-                hooks.push((
-                    entry.service.clone(),
-                    entry.hooks.clone().unwrap_or_default().try_into()?,
-                ));
-            }
-        }
+        let plan = self
+            .unless_cancelled(self.plan_hooks(&sources, &settings.hooks))
+            .await??;
         let work = async {
-            for (service, hooks) in &hooks {
+            for (service, hooks) in &plan.active {
                 self.unless_cancelled(self.run_hooks(
                     &sources,
                     service,
@@ -53,15 +35,16 @@ impl DataJob {
                 ))
                 .await??;
             }
-            self.copy(&sources, (consistency, &settings), requests).await
+            self.copy(&sources, (consistency, &settings), &plan, requests)
+                .await
         };
         let mut result = work.await;
         let wait = if consistency == Consistency::Stop {
-            RESTART_TIMEOUT
+            START_TIMEOUT
         } else {
             Duration::ZERO
         };
-        for (service, hooks) in &hooks {
+        for (service, hooks) in &plan.active {
             let post = self
                 .run_hooks(&sources, service, ("post_backup", &hooks.post), wait)
                 .await;
@@ -74,6 +57,7 @@ impl DataJob {
         &self,
         sources: &[DataSource],
         (consistency, settings): (Consistency, &v1::BackupJob),
+        plan: &HookPlan,
         requests: Streaming<v1::DataJobRequest>,
     ) -> JobResult<Vec<Backup>> {
         let scratch = self.runtime.volumes().scratch(&self.operation).await?;
@@ -95,7 +79,7 @@ impl DataJob {
             };
             let outcome = match captured {
                 Ok(()) => self
-                    .unless_cancelled(self.commit(&mut process, consistency))
+                    .unless_cancelled(self.commit(&mut process, consistency, sources, plan))
                     .await
                     .flatten(),
                 Err(error) => Err(error),
@@ -110,11 +94,22 @@ impl DataJob {
         result
     }
 
-    async fn commit(&self, process: &mut DataProcess, consistency: Consistency) -> JobResult<Vec<Backup>> {
-        if consistency != Consistency::Live {
-            self.verify().await?;
-            process.send(Command::Commit).await?;
+    async fn commit(
+        &self,
+        process: &mut DataProcess,
+        consistency: Consistency,
+        sources: &[DataSource],
+        plan: &HookPlan,
+    ) -> JobResult<Vec<Backup>> {
+        if consistency == Consistency::Live {
+            // A live backup has no last pass, so it reads files until it is saved.
+            let outcome = self.outcome(process).await?;
+            self.check_skipped(sources, plan).await?;
+            return Ok(backups_of(outcome));
         }
+        self.verify().await?;
+        self.check_skipped(sources, plan).await?;
+        process.send(Command::Commit).await?;
         self.outcome(process).await.map(backups_of)
     }
 
@@ -225,55 +220,5 @@ impl DataJob {
             .iter()
             .for_each(|id| self.worker.pauses.set(id, self.runtime.is_paused(id)));
         result
-    }
-
-    /// Returns a running container of the service that mounts the volumes.
-    async fn hook_container(&self, sources: &[DataSource], service: &str) -> JobResult<Option<ContainerId>> {
-        let posted = self.worker.board.all();
-        let is_of_service = |id: &ContainerId| {
-            posted
-                .iter()
-                .any(|posted| posted.container == *id && posted.task.service_name == service)
-        };
-        let mut users = self.users(sources).await?;
-        users.retain(|user| {
-            user.state == ContainerState::Running && (service.is_empty() || is_of_service(&user.id))
-        });
-        Ok(users
-            .into_iter()
-            .max_by_key(|user| user.writes)
-            .map(|user| user.id))
-    }
-
-    /// Runs hooks in order, after waiting for at most `wait` until the service has a running container.
-    async fn run_hooks(
-        &self,
-        sources: &[DataSource],
-        service: &str,
-        (kind, hooks): (&str, &[Hook]),
-        wait: Duration,
-    ) -> JobResult<()> {
-        let deadline = Instant::now() + wait;
-        for (index, hook) in hooks.iter().enumerate() {
-            let container = loop {
-                match self.hook_container(sources, service).await? {
-                    Some(container) => break container,
-                    None if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                    None => {
-                        return Err(JobFailure(format!(
-                            "{kind}[{index}] was not run, because its container has stopped"
-                        )));
-                    }
-                }
-            };
-            let result = timeout(HOOK_TIMEOUT, run_hook(&self.runtime, &container, hook)).await;
-            let result = result.or(Err(JobFailure(format!(
-                "{kind}[{index}] did not end within an hour"
-            ))))?;
-            if result.exit_code != Some(0) {
-                return Err(JobFailure(describe_failure(kind, (index, hook), &result)));
-            }
-        }
-        Ok(())
     }
 }
