@@ -9,7 +9,7 @@ use super::{
 };
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
-    Datagrams, Hammers, Host, Lan, Latency, Netns, WAIT_TIMEOUT, start_smooth, until, wait_nodes,
+    Datagrams, Hammers, Host, Lan, Latency, Netns, WAIT_TIMEOUT, join, start_smooth, until, wait_nodes,
 };
 use std::{
     io::{Read, Write},
@@ -102,7 +102,12 @@ fn connection_survives_loss_partition_delay_and_reordering() -> Result<()> {
 #[test]
 fn slow_and_lossy_paths_are_reported_with_advice() -> Result<()> {
     let lan = Lan::new()?;
-    let hosts = cluster(&lan, &["one"], &["two"])?;
+    let mut hosts = cluster(&lan, &["one"], &[])?;
+    hosts.push(lan.host("two")?);
+    // The delay precedes the join, because a path counts as fast for 36 seconds after a fast answer.
+    let _delay = Latency::start(&lan, &hosts[1], "55")?;
+    join(&hosts[1], &hosts[0], "worker")?;
+    wait_nodes(&hosts[0], 2)?;
     let wait_shown = |listed: &str, remedy: &str| {
         until(listed, WAIT_TIMEOUT, || {
             // `network verify` triggers a probe now, instead of within ten seconds.
@@ -114,7 +119,6 @@ fn slow_and_lossy_paths_are_reported_with_advice() -> Result<()> {
             Ok(())
         })
     };
-    let _delay = Latency::start(&lan, &hosts[1], "55")?;
     wait_shown("slow: two", "on nearby nodes")?;
     drop_from(&lan, TWO, "udp dport 51877 numgen inc mod 5 == 0")?;
     wait_shown("lossy: two", "check the links and switches")?;
