@@ -2,6 +2,13 @@
 
 use super::{cluster, cluster_with, finish, join, managers::wait_manager, spread};
 use anyhow::{Context, Result, ensure};
+use nix::{
+    sys::{
+        signal::{Signal, kill},
+        wait::{Id, WaitPidFlag, waitid},
+    },
+    unistd::Pid,
+};
 use shoal_tests::{Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, until};
 use std::{
     fs,
@@ -17,27 +24,42 @@ fn with_own_disk() -> HostOptions {
 
 /// Uses strace to make one system call of a daemon fail on one state file. The injection begins shortly after
 /// `start` returns and lasts until this is dropped.
-struct FaultInjector(Child);
+struct FaultInjector {
+    strace: Child,
+    daemon: Pid,
+}
 
 impl FaultInjector {
     fn start(host: &Host, call: &str, file: &str, error: &str) -> Result<Self> {
+        let daemon = Pid::from_raw(host.daemon_pid()?.try_into()?);
         let mut strace = Command::new("strace");
         strace.args([
             "-f",
+            "--detach-on=execve",
             &format!("--trace={call}"),
             &format!("--inject={call}:error={error}"),
         ]);
         strace.arg("-P").arg(host.state_dir().join(file));
-        strace.arg("-p").arg(host.daemon_pid()?.to_string());
-        Ok(Self(strace.stderr(Stdio::null()).spawn().context("strace")?))
+        strace.arg("-p").arg(daemon.to_string());
+        let strace = strace.stderr(Stdio::null()).spawn().context("strace")?;
+        Ok(Self { strace, daemon })
     }
 }
 
 impl Drop for FaultInjector {
     fn drop(&mut self) {
+        // strace deadlocks if it detaches from a thread that is in `vfork`, because it holds the child for which that
+        // thread waits. No thread of a stopped process is in `vfork`.
+        if kill(self.daemon, Signal::SIGSTOP).is_ok() {
+            let stopped = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
+            waitid(Id::Pid(self.daemon), stopped)
+                .map(drop)
+                .unwrap_or_default();
+        }
         // Unlike SIGKILL, SIGTERM lets strace finish a call that it has modified.
-        drop(Command::new("kill").arg(self.0.id().to_string()).status());
-        drop(self.0.wait());
+        drop(Command::new("kill").arg(self.strace.id().to_string()).status());
+        drop(self.strace.wait());
+        kill(self.daemon, Signal::SIGCONT).unwrap_or_default();
     }
 }
 
