@@ -1,7 +1,9 @@
 //! PostgreSQL on a mirror, behind a web service, a route and a floating address, on three emulated servers with real DRBD.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Lan, Machine, Netns, get_over, install_cluster, mirror_roles, start_servers, until};
+use shoal_tests::{
+    Lan, Machine, Netns, S3Server, get_over, install_cluster, mirror_roles, start_servers, until,
+};
 use std::{
     collections::BTreeSet,
     sync::{
@@ -42,6 +44,7 @@ volumes:
 "#;
 
 struct Site<'a> {
+    lan: &'a Lan,
     machines: [Machine; 3],
     acknowledged: &'a Mutex<Vec<String>>,
     start: Instant,
@@ -61,7 +64,8 @@ fn a_blackout_and_a_failed_disk_lose_no_commit() -> Result<()> {
 fn a_mirror_is_converted_restored_grown_and_moved() -> Result<()> {
     with_site(|site| {
         convert_both_ways(site)?;
-        restore(site)?;
+        let store = S3Server::on_lan(site.lan)?;
+        restore(site, &store)?;
         grow_and_move(site)
     })
 }
@@ -110,17 +114,21 @@ fn convert_both_ways(site: &mut Site<'_>) -> Result<()> {
     site.interrupt_conversion()
 }
 
-fn restore(site: &Site<'_>) -> Result<()> {
-    // The machines share no folder, and the leader reads the store too.
-    site.place_primary(true)?;
+fn restore(site: &Site<'_>, store: &S3Server) -> Result<()> {
+    site.run(&format!(
+        r"printf 'AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n' | shoal backup store create far {} --endpoint {} --keys-file -",
+        S3Server::ACCESS_KEY,
+        S3Server::SECRET_KEY,
+        S3Server::url("prod"),
+        store.endpoint()
+    ))?;
     let before = locked(site.acknowledged).len();
-    let primary = &site.machines[site.roles()?[0]];
-    primary.run("shoal backup store create own /srv/own; shoal volume backup shop_data --to own")?;
+    site.run("shoal volume backup shop_data --to far")?;
     site.sql("drop table log")?;
     // The backup may lack the later rows, and no request succeeds without the table.
     site.roles()?;
     locked(site.acknowledged).truncate(before);
-    primary.run("shoal volume restore shop_data --from own")?;
+    site.run("shoal volume restore shop_data --from far")?;
     site.check("a restore")
 }
 
@@ -172,6 +180,7 @@ fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
     let machines = start_servers(&lan)?;
     install_cluster(&machines, &super::programs())?;
     let mut site = Site {
+        lan: &lan,
         machines,
         acknowledged: &acknowledged,
         start: Instant::now(),
