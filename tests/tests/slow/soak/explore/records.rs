@@ -100,6 +100,10 @@ impl Ledger {
             }
         }
         let (lost, extra) = (&required - found, found - &allowed);
+        ensure!(
+            lost.is_empty() || extra.is_empty(),
+            "the records {extra:?} exist instead of the acknowledged records {lost:?}"
+        );
         ensure!(lost.is_empty(), "acknowledged records are lost: {lost:?}");
         ensure!(extra.is_empty(), "records exist that must not: {extra:?}");
         Ok(())
@@ -141,6 +145,10 @@ mod tests {
         assert!(finding(&ledger, &[1, 2, 3], now).ends_with("lost: {4}"));
         assert!(finding(&ledger, &[], now).ends_with("lost: {1, 2, 4}"));
         assert!(finding(&ledger, &[1, 2, 4, 5], now).ends_with("must not: {5}"));
+        assert_eq!(
+            finding(&ledger, &[1, 2, 34], now),
+            "the records {34} exist instead of the acknowledged records {4}"
+        );
     }
 
     #[test]

@@ -18,7 +18,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The files of the project's folder `app`. A record is synced before it is acknowledged.
+/// The files of the project's folder `app`. A record is synced before it is acknowledged. It has eight bytes, so that it never
+/// spans two blocks: a full disk would keep its first digits, and the next record would be appended to them.
 ///
 /// After SIGTERM, a server keeps running for two seconds if it has records, and otherwise for half a second. It appends its
 /// instance to `writers` at its start. If it ever finds a later entry there, it records both in `overlaps`.
@@ -59,7 +60,7 @@ done
         "cgi-bin/write",
         r#"#!/bin/sh -e
 read -r number
-echo "$number" >>/data/records
+printf '%7s\n' "$number" >>/data/records
 sync /data/records /data
 printf 'Content-Type: text/plain\r\n\r\nstored %s\n' "$number"
 "#,
