@@ -19,6 +19,12 @@ fn skips_trial_that_would_be_cut_short() {
     assert_eq!(run(Options::from_seed(1814)).failure, None);
 }
 
+/// With this seed, a user stops a global service while one of its nodes is down.
+#[test]
+fn a_stop_during_an_outage_is_no_needless_restart() {
+    assert_eq!(run(Options::from_seed(970_163)).failure, None);
+}
+
 #[test]
 fn one_way_link_causes_no_election() {
     let outcome = run(Options {

@@ -3,7 +3,7 @@
 //! The check follows each running task whose node goes down, until the task is back or a user could see a reason for its stop.
 
 use shoal_core::{
-    model::{Availability, DesiredState, NodeState, Slot, Task, TaskId, TaskState, constraint},
+    model::{Availability, DesiredState, NodeState, Service, Slot, Task, TaskId, TaskState, constraint},
     plan::dispatcher::tables_for,
     store::{Event, Object, StoreView},
 };
@@ -101,7 +101,9 @@ fn explains_stop(view: &StoreView, event: &Event, task: &Task) -> bool {
                 && (TaskState::Starting..=TaskState::Complete).contains(&other.status.state)
         }
         (Object::Service(new), Some(Object::Service(old))) => {
-            new.id == task.service && (new.revision, new.spec.mode) != (old.revision, old.spec.mode)
+            // The stop of a global service changes neither its revision nor its mode.
+            let intent = |service: &Service| (service.revision, service.spec.mode, service.is_stopped());
+            new.id == task.service && intent(new) != intent(old)
         }
         (Object::Node(new), Some(Object::Node(old))) => {
             task.node.as_ref() == Some(&new.id) && new.spec.availability != old.spec.availability
