@@ -84,7 +84,12 @@ pub fn describe_unreachable(service: &str, port: u16) -> String {
     format!("a task of {service} accepts no connections: check that it listens on 0.0.0.0:{port}")
 }
 
-/// Returns the service that a report of [`describe_unreachable`] names.
+/// Replaces [`describe_unreachable`] if the proxy's node has no path to the task's node.
+pub(crate) fn describe_cut_off(service: &str) -> String {
+    format!("a task of {service} is on a node that does not answer this one: see `shoal node ls`")
+}
+
+/// Returns the service that a report of [`describe_unreachable`] or [`describe_cut_off`] names.
 pub(crate) fn unreachable_service(report: &str) -> Option<&str> {
     report.strip_prefix("a task of ")?.split(' ').next()
 }

@@ -19,13 +19,14 @@ pub use services::of_service;
 
 use crate::{
     model::{
-        HostCertificate, NodeId, ServiceId, Stack, Timestamp, UserRights, WallTime, calendar::format_utc,
-        reason_texts,
+        HostCertificate, Node, NodeId, ServiceId, Stack, Timestamp, UserRights, WallTime,
+        calendar::format_utc, reason_texts,
     },
-    routing::routes,
+    routing::{floating, routes},
     store::{Object, StoreView, user_scope},
 };
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
@@ -84,7 +85,7 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
         problems.extend(view.services().flat_map(|it| of_service(view, it, seen.now)));
     }
     problems.extend(of_routes(view, &seen.proxies));
-    for (address, state) in crate::routing::floating::all(view).filter(|(_, it)| !it.error.is_empty()) {
+    for (address, state) in floating::all(view).filter(|(_, it)| !it.error.is_empty()) {
         problems.push(Subject::Address(address.to_string()).has(
             "address-failed",
             &state.error,
@@ -131,6 +132,22 @@ fn of_maintenance(stack: &Stack, now: WallTime) -> Option<Problem> {
     })
 }
 
+/// Returns the parts of a proxy's report. A proxy cannot tell a blocked path from a task that does not listen, but its node can.
+pub fn of_proxy(view: &StoreView, node: &Node, report: &str) -> Vec<String> {
+    let cut_off = LazyCell::new(|| floating::cut_off_services(view, node));
+    let is_cut_off = |name: &&str| {
+        view.service_by_name(name)
+            .is_some_and(|it| cut_off.contains(&it.id))
+    };
+    let parts = report.split("; ").filter(|part| !part.is_empty());
+    parts
+        .map(|part| {
+            let service = reason_texts::unreachable_service(part).filter(is_cut_off);
+            service.map_or_else(|| part.to_owned(), reason_texts::describe_cut_off)
+        })
+        .collect()
+}
+
 /// Returns the problems of the proxies, and of the services that they cannot reach.
 pub fn of_routes(view: &StoreView, proxies: &BTreeMap<NodeId, String>) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -145,14 +162,12 @@ pub fn of_routes(view: &StoreView, proxies: &BTreeMap<NodeId, String>) -> Vec<Pr
         );
     }
     let mut services = BTreeMap::new();
-    for (node, report) in proxies
-        .iter()
-        .filter_map(|(id, it)| Some((view.node(id)?.name(), it)))
-    {
-        for part in report.split("; ").filter(|part| !part.is_empty()) {
-            match reason_texts::unreachable_service(part) {
-                Some(name) => drop(services.insert(name, format!("node {node}: {part}"))),
-                None => add(Subject::Node(node.to_owned()), part.to_owned()),
+    for (node, report) in proxies.iter().filter_map(|(id, it)| Some((view.node(id)?, it))) {
+        for part in of_proxy(view, node, report) {
+            let node = node.name();
+            match reason_texts::unreachable_service(&part) {
+                Some(name) => drop(services.insert(name.to_owned(), format!("node {node}: {part}"))),
+                None => add(Subject::Node(node.to_owned()), part),
             }
         }
     }
@@ -160,7 +175,7 @@ pub fn of_routes(view: &StoreView, proxies: &BTreeMap<NodeId, String>) -> Vec<Pr
         .into_iter()
         .filter(|(name, _)| view.service_by_name(name).is_some())
     {
-        add(Subject::Service(name.to_owned()), cause);
+        add(Subject::Service(name), cause);
     }
     for (service, route) in routes::all(view).filter(|(_, it)| routes::lacks_auth_service(view, it)) {
         add(

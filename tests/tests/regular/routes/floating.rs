@@ -174,6 +174,20 @@ fn an_address_leaves_a_node_that_misses_its_visitors_or_the_tasks() -> Result<()
         ensure!(holder(&hosts, FLOATING)? == first);
         page(&lan, FLOATING)
     })?;
+    // The task listens, so the report must blame the path.
+    let blame = format!(
+        "node {}: a task of web is on a node that does not answer",
+        NAMES[second]
+    );
+    until("the blocked path to be blamed", WAIT_TIMEOUT, || {
+        ensure!(page(&lan, &address(second)).is_err());
+        for command in [&["status"][..], &["route", "ls"]] {
+            let output = hosts[0].shoal_output(command)?;
+            let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+            ensure!(text.contains(&blame), "{text}");
+        }
+        Ok(())
+    })?;
     hosts[2].run("nft", "delete table inet cut")?;
     finish(hosts)
 }
