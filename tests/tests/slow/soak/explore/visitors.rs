@@ -104,7 +104,11 @@ struct Lapse {
 fn visit(net: &Netns, record: &Mutex<Record>, lapse: &mut Option<Lapse>, status: &mut Command) {
     let (start, service) = (Instant::now(), lock(record).service.clone());
     let serves = |address: &str| Page::fetch(net, address, &service).is_ok();
-    if serves(FLOATING) || !(0..NODES.len()).any(|node| serves(&address(node))) {
+    let serving = match serves(FLOATING) {
+        true => Vec::new(),
+        false => Vec::from_iter((0..NODES.len()).filter(|node| serves(&address(*node)))),
+    };
+    if serving.is_empty() {
         *lapse = None;
         return;
     }
@@ -116,7 +120,7 @@ fn visit(net: &Netns, record: &Mutex<Record>, lapse: &mut Option<Lapse>, status:
         Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
         Err(error) => error.to_string(),
     };
-    lapse.is_explained |= names_cause(&report, &service);
+    lapse.is_explained |= names_cause(&report, &service, &serving);
     let (length, mut record) = (start - lapse.start, lock(record));
     if lapse.is_explained {
         record.longest_explained = record.longest_explained.max(length);
@@ -128,12 +132,16 @@ fn visit(net: &Netns, record: &Mutex<Record>, lapse: &mut Option<Lapse>, status:
     }
 }
 
-/// Returns whether `shoal status` reports the address, that the managers cannot reach the service's node, or that no
-/// manager could move the address.
-fn names_cause(report: &str, service: &str) -> bool {
+/// Returns whether `shoal status` reports the address, that the managers cannot reach the service's node, that no
+/// manager could move the address, or that the `serving` nodes have dead data paths and so may not hold it.
+fn names_cause(report: &str, service: &str, serving: &[usize]) -> bool {
     let is_lost = report.contains(&format!("service {STACK}_{service}: replicas-missing"))
         && report.contains("node-down");
-    is_lost || report.contains(FLOATING) || report.contains("no manager could be reached")
+    let is_isolated = |node: &usize| report.contains(&format!("node {}: data-path-dead", NODES[*node]));
+    is_lost
+        || serving.iter().all(is_isolated)
+        || report.contains(FLOATING)
+        || report.contains("no manager could be reached")
 }
 
 impl Operator<'_> {
