@@ -26,7 +26,6 @@ use crate::{
     store::{Object, StoreView, user_scope},
 };
 use std::{
-    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
@@ -134,10 +133,9 @@ fn of_maintenance(stack: &Stack, now: WallTime) -> Option<Problem> {
 
 /// Returns the parts of a proxy's report. A proxy cannot tell a blocked path from a task that does not listen, but its node can.
 pub fn of_proxy(view: &StoreView, node: &Node, report: &str) -> Vec<String> {
-    let cut_off = LazyCell::new(|| floating::cut_off_services(view, node));
     let is_cut_off = |name: &&str| {
         view.service_by_name(name)
-            .is_some_and(|it| cut_off.contains(&it.id))
+            .is_some_and(|it| floating::is_cut_off(view, node, &it.id))
     };
     let parts = report.split("; ").filter(|part| !part.is_empty());
     parts

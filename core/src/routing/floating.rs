@@ -55,30 +55,28 @@ impl Reach {
     }
 }
 
-/// Returns the routed services whose running tasks are all behind paths that the node reports as blocked.
-pub fn cut_off_services(view: &StoreView, node: &Node) -> BTreeSet<ServiceId> {
-    let Some(paths) = node
-        .description
-        .as_ref()
-        .map(|own| &own.paths)
-        .filter(|paths| !paths.is_empty())
-    else {
-        return BTreeSet::new();
+/// Returns whether the service's running tasks are all behind paths that the node reports as blocked.
+pub(crate) fn is_cut_off(view: &StoreView, node: &Node, service: &ServiceId) -> bool {
+    let Some(own) = node.description.as_ref().filter(|own| !own.paths.is_empty()) else {
+        return false;
     };
     let is_blocked = |peer: &NodeId| {
         let address = view
             .node(peer)
             .and_then(|peer| peer.description.as_ref()?.address.parse().ok());
-        address.is_some_and(|address| paths.get(&address) == Some(&PathFault::Blocked))
+        address.is_some_and(|address| own.paths.get(&address) == Some(&PathFault::Blocked))
     };
-    let cut_off = view.routed_services().filter(|service| {
-        let running = view
-            .tasks_of_service(&service.id)
-            .filter(|task| task.status.state == TaskState::Running);
-        let mut nodes = running.filter_map(|task| task.node.as_ref()).peekable();
-        nodes.peek().is_some() && nodes.all(is_blocked)
-    });
-    cut_off
+    let running = view
+        .tasks_of_service(service)
+        .filter(|task| task.status.state == TaskState::Running);
+    let mut nodes = running.filter_map(|task| task.node.as_ref()).peekable();
+    nodes.peek().is_some() && nodes.all(is_blocked)
+}
+
+/// Returns up to `MAX_SUSPECTS` routed services from which the node is cut off.
+pub fn cut_off_services(view: &StoreView, node: &Node) -> BTreeSet<ServiceId> {
+    view.routed_services()
+        .filter(|service| is_cut_off(view, node, &service.id))
         .map(|service| service.id.clone())
         .take(MAX_SUSPECTS)
         .collect()
