@@ -271,6 +271,12 @@ impl Location {
     }
 }
 
+/// Returns whether the task mounts the volume or folder, or a part of it. Unlike `task.data`, this includes new data.
+pub(crate) fn mounts_data(task: &AssignedTask, name: &str) -> bool {
+    let mut mounted = named_mounts(task).into_iter();
+    mounted.any(|(mounted, ..)| identity::enclosing(mounted).any(|it| it == name))
+}
+
 /// Returns the name or path of each mount, the volume options that it sets, and whether it is writable.
 fn named_mounts(task: &AssignedTask) -> Vec<(&str, Option<&VolumeOptions>, bool)> {
     let mounts = task.spec.container.mounts.iter();

@@ -59,6 +59,31 @@ fn the_first_backup_waits_for_a_starting_service_and_runs_its_hooks() -> Result<
     let host = &hosts[0];
     folder_store(&hosts)?;
     host.shoal(&["stack", "deploy", "--detach", "-c", &save(host, GATED)?, "app"])?;
+    open_gate_and_expect_dump(host)?;
+    finish(hosts)
+}
+
+#[test]
+fn a_volumes_own_hook_waits_for_a_starting_service_too() -> Result<()> {
+    let hosts = vec![Host::with_busybox("own")?];
+    let host = &hosts[0];
+    folder_store(&hosts)?;
+    let (services, _) = GATED.split_once("    x-shoal:").context("the hooks")?;
+    let stack = format!("{services}volumes: {{data: }}\n");
+    host.shoal(&["stack", "deploy", "--detach", "-c", &save(host, &stack)?, "app"])?;
+    host.wait_volume("app_data", "Node", host.name())?;
+    let settings = [
+        "--backup-to=far",
+        "--backup-every=1h",
+        "--pre-backup=touch /data/dump",
+    ];
+    host.shoal(&[&["volume", "update", "app_data"], &settings[..]].concat())?;
+    open_gate_and_expect_dump(host)?;
+    finish(hosts)
+}
+
+/// Lets `db` start once a backup has begun, and checks that this backup has the hook's file.
+fn open_gate_and_expect_dump(host: &Host) -> Result<()> {
     host.wait_volume("app_data", "Status", "back")?;
     until("the gate to open", WAIT_TIMEOUT, || {
         host.run_script("app_gate.1", "touch /open")
@@ -70,11 +95,20 @@ fn the_first_backup_waits_for_a_starting_service_and_runs_its_hooks() -> Result<
         "volume", "restore", "--as", "copy", "--backup", &first, "app_data",
     ])?;
     ensure!(host.wait_volume_dir("copy")?.join("dump").exists());
-    finish(hosts)
+    Ok(())
 }
 
 #[test]
 fn a_backup_fails_if_a_service_starts_after_its_hooks_were_skipped() -> Result<()> {
+    start_service_during_backup("pause", false)
+}
+
+#[test]
+fn a_live_backup_that_has_skipped_hooks_says_that_it_is_in_the_store() -> Result<()> {
+    start_service_during_backup("live", true)
+}
+
+fn start_service_during_backup(consistency: &str, is_stored: bool) -> Result<()> {
     let hosts = vec![Host::with_busybox("late")?];
     let host = &hosts[0];
     folder_store(&hosts)?;
@@ -82,7 +116,7 @@ fn a_backup_fails_if_a_service_starts_after_its_hooks_were_skipped() -> Result<(
     host.wait_volume("app_data", "Node", host.name())?;
     host.shoal(&["service", "scale", "app_late=0"])?;
 
-    let mut command = host.shoal_command(&["volume", "backup", "app_data"]);
+    let mut command = host.shoal_command(&["volume", "backup", "--consistency", consistency, "app_data"]);
     let backup = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     host.wait_content("app_db.1", "/began", "")?;
     host.shoal(&["service", "scale", "app_late=1"])?;
@@ -93,7 +127,8 @@ fn a_backup_fails_if_a_service_starts_after_its_hooks_were_skipped() -> Result<(
         !output.status.success() && error.contains("started during the backup"),
         "{error}"
     );
-    ensure!(host.backups("app_data")?.is_empty());
+    ensure!(error.contains("already in the store") == is_stored, "{error}");
+    ensure!(host.backups("app_data")?.len() == usize::from(is_stored));
 
     host.shoal(&["volume", "backup", "app_data"])?;
     host.wait_content("app_late.1", "/prepared", "")?;

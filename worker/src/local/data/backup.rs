@@ -104,7 +104,13 @@ impl DataJob {
         if consistency == Consistency::Live {
             // A live backup has no last pass, so it reads files until it is saved.
             let outcome = self.outcome(process).await?;
-            self.check_skipped(sources, plan).await?;
+            self.check_skipped(sources, plan)
+                .await
+                .map_err(|JobFailure(cause)| {
+                    JobFailure(format!(
+                        "{cause}, and do not restore this one, which is already in the store"
+                    ))
+                })?;
             return Ok(backups_of(outcome));
         }
         self.verify().await?;

@@ -1,6 +1,7 @@
 //! Runs the hooks of a backup. They are skipped only for a service that does not run while the files are read.
 
 use super::{DataJob, JobFailure, JobResult, sources::DataSource};
+use crate::data::ledger::mounts_data;
 use crate::session::board::PostedReport;
 use crate::tasks::hooks::describe_failure;
 use crate::tasks::node_runtime::run_hook;
@@ -67,7 +68,7 @@ impl DataJob {
         let mut tasks = self.worker.board.all();
         tasks.retain(|PostedReport { task, .. }| {
             let is_concerned = match service {
-                "" => self.volumes.iter().any(|it| task.data.contains_key(&it.name)),
+                "" => self.volumes.iter().any(|it| mounts_data(task, &it.name)),
                 name => task.service_name == name,
             };
             is_concerned && matches!(task.desired, DesiredState::Ready | DesiredState::Running)
