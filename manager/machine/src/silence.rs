@@ -7,7 +7,6 @@
 //!
 //! The nodes whose heartbeats a silent member relays also get up to `MAX_SILENCE`, whether or not its host answers. They use that
 //! time to connect to another manager.
-//!
 //! The silence that causes an election also counts as missed heartbeats of the previous leader's node.
 
 use super::{
