@@ -160,6 +160,21 @@ fn stop(pid: u32) -> Option<OwnedFd> {
     Some(process)
 }
 
+/// Waits until SIGSTOP has taken effect on a process, or the process is gone.
+///
+/// The kernel gives the signal to one thread. The others keep working until that thread gets a CPU and stops them.
+pub(crate) fn wait_stopped(pid: u32) -> Result<()> {
+    until("a process to stop", WAIT_TIMEOUT, || {
+        let threads = fs::read_dir(format!("/proc/{pid}/task"));
+        for thread in threads.into_iter().flatten().flatten() {
+            let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+            let state = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
+            ensure!(!state.starts_with(['R', 'S']), "{stat}");
+        }
+        Ok(())
+    })
+}
+
 fn members(cgroup: &Path) -> Vec<u32> {
     let pids = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
     pids.lines().filter_map(|pid| pid.parse().ok()).collect()

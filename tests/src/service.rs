@@ -3,7 +3,7 @@
 //!
 //! A test's own flags override the defaults.
 
-use crate::{Host, WAIT_TIMEOUT, until};
+use crate::{Host, WAIT_TIMEOUT, power::wait_stopped, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::process::Output;
@@ -107,10 +107,13 @@ impl Host {
         Ok(text(row.with_context(|| format!("{rows:#?}"))?, "Pid"))
     }
 
-    /// Sends a signal such as `-TERM` to a process, which must exist.
+    /// Sends a signal such as `-TERM` to a process, which must exist. Waits for `-STOP` to take effect.
     pub fn signal(&self, signal: &str, pid: &str) -> Result<()> {
         let status = self.command("kill").args([signal, pid]).status()?;
         ensure!(status.success(), "kill {signal} {pid}: {status}");
+        if signal == "-STOP" {
+            wait_stopped(pid.parse()?)?;
+        }
         Ok(())
     }
 }
