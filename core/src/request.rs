@@ -63,7 +63,7 @@ use crate::{
     plan::allocator::TableProgress,
     request::rejection::{Rejection, RejectionCode},
     review::{Gate, Transition, quotas},
-    store::{Change, StoreView, format, resolve::ContainerScope, transfer::NodeContainers},
+    store::{Change, Object, StoreView, format, resolve::ContainerScope, transfer::NodeContainers},
 };
 pub use alert::AlertChange;
 pub use automation::{AutomationChange, JobAction};
@@ -542,9 +542,15 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
     }
 }
 
-/// Rejects a write that is based on an outdated version.
-fn check_version(kind: &str, name: &str, found: Version, current: Version) -> Result<(), Rejection> {
-    if found == current {
+/// Rejects a write that is based on a version from before the object's last edit.
+fn check_version(
+    view: &StoreView,
+    object: &Object,
+    (kind, name): (&str, &str),
+    found: Version,
+) -> Result<(), Rejection> {
+    let current = object.meta().version;
+    if view.base_versions(&object.key(), current).contains(&found) {
         return Ok(());
     }
     Err(Rejection::new(

@@ -6,6 +6,7 @@
 
 pub mod check;
 mod digest;
+mod edits;
 mod entry;
 mod export;
 pub mod format;

@@ -1,8 +1,8 @@
 //! Read-modify-write with retries on version conflicts.
 //!
 //! Each retry reads the object again and reapplies the change, so that concurrent changes are not lost.
-//! Conflicts come not only from other users but also from the cluster itself, for example when a rolling
-//! update records its progress.
+//! Conflicts come not only from other users but also from the cluster itself, for example when it scales a
+//! service.
 
 use crate::response::{is_stale, rpc_error};
 use anyhow::Result;

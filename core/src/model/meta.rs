@@ -1,7 +1,7 @@
 //! Metadata common to all stored objects.
 //!
 //! An object's version is the Raft index of the entry that last wrote it. An update carries the version it is
-//! based on, and is rejected if that is stale.
+//! based on, and is rejected if the object was edited since. A change of its status alone is no edit.
 
 use super::time::WallTime;
 use serde::{Deserialize, Serialize};

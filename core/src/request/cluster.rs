@@ -15,7 +15,7 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    store::{Change, StoreView},
+    store::{Change, Object, StoreView},
 };
 use ipnet::Ipv6Net;
 use std::{collections::BTreeMap, net::Ipv6Addr};
@@ -94,7 +94,12 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
     let Some(cluster) = &tx.view.cluster().cloned() else {
         return Err(Rejection::new(RejectionCode::NotFound, "there is no cluster yet"));
     };
-    check_version("cluster", &cluster.spec.name, version, cluster.meta.version)?;
+    check_version(
+        &tx.view,
+        &Object::Cluster(cluster.clone()),
+        ("cluster", &cluster.spec.name),
+        version,
+    )?;
     if let Some(rejection) = Rejection::from_field_errors(validate::cluster(spec)) {
         return Err(rejection);
     }

@@ -18,7 +18,7 @@ use crate::{
         validate,
     },
     routing::routes,
-    store::{ObjectKey, StoreView, registry::login_registry, resolve},
+    store::{Object, ObjectKey, StoreView, registry::login_registry, resolve},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -53,7 +53,12 @@ pub(super) fn update(
     update: PayloadUpdate<'_>,
 ) -> PlanResult<Response> {
     let payload = resolve::payload(tx.base(), kind, reference)?;
-    check_version(kind.name(), &payload.spec.name, version, payload.meta.version)?;
+    check_version(
+        tx.base(),
+        &Object::Payload(payload.clone()),
+        (kind.name(), &payload.spec.name),
+        version,
+    )?;
     let spec = PayloadSpec {
         labels: update.labels.clone(),
         ..payload.spec.clone()

@@ -10,6 +10,7 @@ mod previous_spec;
 mod rollbacks;
 mod sharing;
 mod stack_label;
+mod versions;
 
 use super::{format::ENCRYPTED_NETWORKS, *};
 use crate::{

@@ -152,6 +152,9 @@ impl StoreView {
                 };
                 let object = object.with_meta(meta);
                 self.put(object.clone());
+                if let Some(old) = &old {
+                    self.unedited.record(old, &object);
+                }
                 let kind = if old.is_some() {
                     EventKind::Updated
                 } else {
@@ -167,6 +170,7 @@ impl StoreView {
             }
             Change::Delete(key) => {
                 let object = self.delete(&key)?;
+                self.unedited.forget(&key);
                 Some(Event {
                     index,
                     wall,

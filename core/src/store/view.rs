@@ -5,6 +5,7 @@
 //! order, so the same state produces the same plan.
 
 use super::{
+    edits::UneditedVersions,
     entry::RequestOutcome,
     numbers::{AddressHolder, AddressIndex},
     object::{Object, ObjectKey},
@@ -42,6 +43,7 @@ pub struct StoreView {
     pub(super) volume_operations: OrdMap<OperationId, Arc<VolumeOperation>>,
     pub(super) requests: OrdMap<RequestId, RequestOutcome>,
     pub(super) indexes: Indexes,
+    pub(super) unedited: UneditedVersions,
 }
 
 /// The log position, cluster time and entry format of a `StoreView`.

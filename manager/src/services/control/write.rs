@@ -7,7 +7,7 @@ use super::{ControlService, images, refusal_status, write_error_status};
 use crate::access::{CallScope, Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
-    model::{ClusterSpec, IdGen, RequestId, Service, ServiceSpec, StackSpec, Version},
+    model::{ClusterSpec, IdGen, RequestId, ServiceSpec, StackSpec, Version},
     plan::{allocator::TableProgress, dispatcher::Position},
     request::{
         self, Request, RequestContext, Response,
@@ -71,19 +71,6 @@ pub(super) fn check_lockout(request: &tonic::Request<v1::UpdateClusterRequest>) 
 /// Returns the error for a response that does not match its request. The state machine never produces one.
 pub(in crate::services) fn unexpected_response(response: &Response) -> Status {
     Status::internal(format!("unexpected response {response:?}"))
-}
-
-/// Returns the service's new version if only its status changed while its image was resolved, and otherwise
-/// `version`.
-///
-/// A registry may take seconds to respond, during which a rolling update records its progress. That does not
-/// change the spec that the caller read, so the update must not fail with a version conflict.
-fn rebase_version(version: Version, old: &Service, new: &Service) -> Version {
-    if version == old.meta.version && old.spec == new.spec {
-        new.meta.version
-    } else {
-        version
-    }
 }
 
 impl ControlService {
@@ -217,18 +204,14 @@ impl ControlService {
             Err(_) => parse_spec(message.spec)?,
         };
         scope.check_images(&self.handle.view(), spec.task.container.images())?;
-        let mut version = Version(message.version);
         if !message.no_resolve_image {
             let view = self.handle.view();
             let old = resolve::service(&view, &message.reference).map_err(refusal_status)?;
             self.images.pin(&mut spec, Some(&old.spec)).await?;
-            if let Some(new) = self.handle.view().service(&old.id) {
-                version = rebase_version(version, old, new);
-            }
         }
         let request = scope.write(Request::UpdateService {
             reference: message.reference,
-            version,
+            version: Version(message.version),
             spec,
             force: message.force,
         });
@@ -421,53 +404,5 @@ impl ControlService {
             warnings: warning.into_iter().chain(pending).collect(),
             position: self.position(),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use shoal_core::model::{Meta, Mode, ServiceEndpoint, ServiceId, TaskSpec, WallTime};
-
-    fn service(version: u64, replicas: u32) -> Service {
-        Service {
-            id: ServiceId::mint(&mut IdGen::from_number(1)),
-            meta: Meta {
-                version: Version(version),
-                created_at: WallTime(0),
-                updated_at: WallTime(0),
-            },
-            spec: ServiceSpec {
-                name: "web".to_owned(),
-                labels: std::collections::BTreeMap::new(),
-                mode: Mode::Replicated { replicas },
-                task: TaskSpec::default(),
-                ports: Vec::new(),
-                ..ServiceSpec::default()
-            },
-            revision: 1,
-            stack: None,
-            endpoint: ServiceEndpoint::default(),
-            update: None,
-            awaits_dependencies: false,
-            payloads: Vec::new(),
-            previous_revision: None,
-            volume_nodes: Default::default(),
-            removal: None,
-            previous_spec: None,
-            automation: Default::default(),
-        }
-    }
-
-    #[test]
-    fn rebases_only_over_status_changes() {
-        for (base_version, replicas, expect, case) in [
-            (7, 3, 9, "only the status changed"),
-            (7, 4, 7, "scaled in the meantime: stale"),
-            (6, 3, 6, "it was stale before"),
-        ] {
-            let found = rebase_version(Version(base_version), &service(7, 3), &service(9, replicas));
-            assert_eq!(found, Version(expect), "{case}");
-        }
     }
 }

@@ -82,6 +82,7 @@ fn check_updates(host: &Host) -> Result<()> {
     let container = &shown["Spec"]["TaskTemplate"]["ContainerSpec"];
     ensure!(container["Env"][0] == "A=b", "{shown:#}");
     ensure!(container["Healthcheck"]["Test"][1] == "true", "{shown:#}");
+    let before_rollback = shown;
     docker(host, &["service", "rollback", "-q", "web"])?;
     let shown = inspected(host, "service", "web")?;
     ensure!(
@@ -94,13 +95,13 @@ fn check_updates(host: &Host) -> Result<()> {
         !rows(host, &["node", "ps", "self"])?.is_empty(),
         "node ps lists no tasks"
     );
-    check_stale_update_is_rejected(host, &shown)
+    check_stale_update_is_rejected(host, &before_rollback)
 }
 
 fn check_stale_update_is_rejected(host: &Host, shown: &Value) -> Result<()> {
     let path = format!(
         "http://docker/services/web/update?version={}",
-        shown["Version"]["Index"].as_u64().unwrap_or(0) - 1
+        shown["Version"]["Index"]
     );
     let body = shown["Spec"].to_string();
     let output = request(host, "500", &["-X", "POST", "-d", &body, &path])?;
