@@ -544,13 +544,15 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
 
 /// Rejects a write that is based on a version from before the object's last edit.
 fn check_version(
-    view: &StoreView,
-    object: &Object,
-    (kind, name): (&str, &str),
+    tx: &Transaction<'_>,
+    object: impl Into<Object>,
+    kind: &str,
+    name: &str,
     found: Version,
 ) -> Result<(), Rejection> {
+    let object = object.into();
     let current = object.meta().version;
-    if view.base_versions(&object.key(), current).contains(&found) {
+    if tx.base().versions_since_edit(&object).contains(&found) {
         return Ok(());
     }
     Err(Rejection::new(

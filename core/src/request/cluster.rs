@@ -15,7 +15,7 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    store::{Change, Object, StoreView},
+    store::{Change, StoreView},
 };
 use ipnet::Ipv6Net;
 use std::{collections::BTreeMap, net::Ipv6Addr};
@@ -94,12 +94,7 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
     let Some(cluster) = &tx.view.cluster().cloned() else {
         return Err(Rejection::new(RejectionCode::NotFound, "there is no cluster yet"));
     };
-    check_version(
-        &tx.view,
-        &Object::Cluster(cluster.clone()),
-        ("cluster", &cluster.spec.name),
-        version,
-    )?;
+    check_version(tx, cluster.clone(), "cluster", &cluster.spec.name, version)?;
     if let Some(rejection) = Rejection::from_field_errors(validate::cluster(spec)) {
         return Err(rejection);
     }

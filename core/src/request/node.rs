@@ -13,7 +13,7 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    store::{Object, ObjectKey, StoreView, resolve},
+    store::{ObjectKey, StoreView, resolve},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -28,12 +28,7 @@ pub(super) fn update(
     spec: &NodeSpec,
 ) -> PlanResult<Response> {
     let node = resolve::node(tx.base(), reference)?;
-    check_version(
-        tx.base(),
-        &Object::Node(node.clone()),
-        ("node", reference),
-        version,
-    )?;
+    check_version(tx, node.clone(), "node", reference, version)?;
     if let Some(rejection) = Rejection::from_field_errors(validate::node(spec)) {
         return Err(rejection);
     }

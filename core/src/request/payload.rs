@@ -18,7 +18,7 @@ use crate::{
         validate,
     },
     routing::routes,
-    store::{Object, ObjectKey, StoreView, registry::login_registry, resolve},
+    store::{ObjectKey, StoreView, registry::login_registry, resolve},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -53,12 +53,7 @@ pub(super) fn update(
     update: PayloadUpdate<'_>,
 ) -> PlanResult<Response> {
     let payload = resolve::payload(tx.base(), kind, reference)?;
-    check_version(
-        tx.base(),
-        &Object::Payload(payload.clone()),
-        (kind.name(), &payload.spec.name),
-        version,
-    )?;
+    check_version(tx, payload.clone(), kind.name(), &payload.spec.name, version)?;
     let spec = PayloadSpec {
         labels: update.labels.clone(),
         ..payload.spec.clone()

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     model::{PreviousSpec, RevisionKey, Service, ServiceSpec, Version},
     plan::rollback,
-    store::{Object, format, resolve},
+    store::{format, resolve},
 };
 
 /// Maximum size of a `docker_spec`. An update stores three of them in one entry.
@@ -50,12 +50,7 @@ pub(super) fn restore(tx: &mut Transaction<'_>, reference: &str, version: Versio
     let Some((previous, revision)) = previous else {
         return service::roll_back(tx, reference, version, None);
     };
-    check_version(
-        tx.base(),
-        &Object::Service(current.clone()),
-        ("service", &current.spec.name),
-        version,
-    )?;
+    check_version(tx, current.clone(), "service", &current.spec.name, version)?;
     let spec = previous.to_spec(&revision.task, &current.spec);
     let findings = crate::review::specs::findings(&spec);
     if spec.mode.is_job() {

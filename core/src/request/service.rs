@@ -20,7 +20,7 @@ use crate::{
         validate,
     },
     review::{FindingCode, specs},
-    store::{Object, ObjectKey, StoreView, format, resolve},
+    store::{ObjectKey, StoreView, format, resolve},
 };
 use std::collections::BTreeSet;
 
@@ -63,12 +63,7 @@ pub(super) fn update(
 ) -> PlanResult<Response> {
     let service = resolve::service(tx.base(), reference)?;
     reject_container(service, "update")?;
-    check_version(
-        tx.base(),
-        &Object::Service(service.clone()),
-        ("service", &service.spec.name),
-        version,
-    )?;
+    check_version(tx, service.clone(), "service", &service.spec.name, version)?;
     let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id));
     check(desired.spec, stack.map(|stack| &stack.spec.name))?;
     super::volumes::check_options(tx.base(), service, &desired.spec.task.container)?;
@@ -131,12 +126,7 @@ pub(super) fn roll_back(
     let service = resolve::service(tx.base(), reference)?;
     reject_container(service, "update")?;
     let name = &service.spec.name;
-    check_version(
-        tx.base(),
-        &Object::Service(service.clone()),
-        ("service", name),
-        version,
-    )?;
+    check_version(tx, service.clone(), "service", name, version)?;
     if service.spec.mode.is_job() {
         let message = format!("service {name:?} is a job, which cannot be rolled back");
         return Err(Rejection::new(RejectionCode::Invalid, message).with_hint(format!(

@@ -14,7 +14,7 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    store::{Object, ObjectKey},
+    store::ObjectKey,
 };
 
 /// The lifetime of a browser's session: 12 hours.
@@ -69,7 +69,7 @@ fn set(
                 .with_hint("change it with `shoal user update`"));
         }
         (Some(user), Some(version)) => {
-            check_version(&tx.view, &Object::User(user.clone()), ("user", name), version)?;
+            check_version(tx, user.clone(), "user", name, version)?;
             User::clone(user)
         }
     };

@@ -48,9 +48,10 @@ impl UneditedVersions {
 }
 
 impl StoreView {
-    /// Returns the versions that an update of an object may be based on, given the object's `current` version.
-    pub(crate) fn base_versions(&self, key: &ObjectKey, current: Version) -> RangeInclusive<Version> {
-        self.unedited.first(key, current)..=current
+    /// Returns the versions that an update of `object` may be based on.
+    pub(crate) fn versions_since_edit(&self, object: &Object) -> RangeInclusive<Version> {
+        let current = object.meta().version;
+        self.unedited.first(&object.key(), current)..=current
     }
 }
 
@@ -59,12 +60,15 @@ fn is_status_change(old: &Object, new: &Object) -> bool {
         (Object::Cluster(old), Object::Cluster(new)) => old.spec == new.spec,
         (Object::Node(old), Object::Node(new)) => old.spec == new.spec,
         (Object::Service(old), Object::Service(new)) => is_service_status_change(old, new),
+        // Every login changes a user's credentials, which an update leaves as they are.
+        (Object::User(old), Object::User(new)) => old.rights == new.rights,
         _ => false,
     }
 }
 
 /// A forced update or a new version of a secret is an edit too, although the spec stays the same.
 fn is_service_status_change(old: &Service, new: &Service) -> bool {
+    // The pattern is exhaustive, so that a new field must be classified here.
     let Service {
         spec,
         revision,

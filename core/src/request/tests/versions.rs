@@ -81,3 +81,83 @@ fn after_a_snapshot_only_the_versions_since_then_are_accepted() {
     world.record_progress();
     assert_eq!(world.accepted_versions(), [2, 3]);
 }
+
+#[test]
+fn only_an_edit_makes_the_update_of_a_node_stale() {
+    let mut world = World::new();
+    world.execute(&bootstrap_request());
+    let mut node = Node::clone(world.store.view().nodes().next().unwrap());
+    let drain = Request::UpdateNode {
+        reference: node.id.to_string(),
+        version: node.meta.version,
+        spec: NodeSpec {
+            availability: Availability::Drain,
+            ..node.spec.clone()
+        },
+    };
+    node.status.state = NodeState::Down;
+    world.apply(vec![node.into()]);
+    world.execute(&drain);
+    let node = world.store.view().nodes().next().unwrap();
+    assert_eq!(
+        (node.spec.availability, node.status.state),
+        (Availability::Drain, NodeState::Down)
+    );
+    assert_eq!(world.plan(&drain).unwrap_err().code, RejectionCode::Stale);
+}
+
+#[test]
+fn only_an_edit_makes_the_update_of_the_cluster_stale() {
+    let mut world = World::new();
+    world.execute(&bootstrap_request());
+    let mut cluster = Cluster::clone(world.store.view().cluster().unwrap());
+    let update = Request::UpdateCluster {
+        version: cluster.meta.version,
+        spec: ClusterSpec {
+            task_history_limit: 9,
+            ..cluster.spec.clone()
+        },
+    };
+    cluster.status.trust.root_step = 3;
+    world.apply(vec![cluster.into()]);
+    world.execute(&update);
+    let cluster = world.store.view().cluster().unwrap();
+    assert_eq!(
+        (cluster.spec.task_history_limit, cluster.status.trust.root_step),
+        (9, 3)
+    );
+    assert_eq!(world.plan(&update).unwrap_err().code, RejectionCode::Stale);
+}
+
+#[test]
+fn a_new_credential_does_not_make_the_update_of_a_user_stale() {
+    let mut world = World::new();
+    let set = |role, version| {
+        Request::ChangeUser(UserChange::Set {
+            name: "ada".to_owned(),
+            rights: UserRights {
+                role,
+                stacks: vec!["shop".to_owned()],
+                ..UserRights::default()
+            },
+            version,
+        })
+    };
+    world.execute(&set(UserRole::Operator, None));
+    world.execute(&Request::ChangeUser(UserChange::AddCredential {
+        name: "ada".to_owned(),
+        credential: Credential {
+            key_digest: [1; 32],
+            issued_at: WallTime(1),
+            expires_at: WallTime(2),
+            issued_by: String::new(),
+            kind: CredentialKind::Certificate,
+            parent: None,
+        },
+    }));
+    let demote = set(UserRole::Viewer, Some(Version(1)));
+    world.execute(&demote);
+    let user = world.store.view().user("ada").unwrap();
+    assert_eq!((user.rights.role, user.credentials.len()), (UserRole::Viewer, 1));
+    assert_eq!(world.plan(&demote).unwrap_err().code, RejectionCode::Stale);
+}
