@@ -1,6 +1,7 @@
 //! `cargo xtask ci`: runs named parts of the tests, and skips those that are unchanged since they passed.
 //!
-//! A failed part does not stop the others. The run ends with each part's time and result.
+//! A failed part does not stop the others. The run ends with each part's time and result, and then with the error
+//! of each failed test.
 
 mod assignment;
 mod executables;
@@ -13,10 +14,10 @@ mod summary;
 
 use crate::{
     clients,
-    command::{root, run as run_command, run_within},
-    tidy,
+    command::{root, run as run_command},
+    failures::{self, Format},
 };
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use clap::Args;
 use jobs::{Builds, Job};
 use parts::{Pace, Part, Seeds, Work};
@@ -51,10 +52,9 @@ pub(crate) fn run(args: &CiArgs) -> Result<()> {
     let mut setup = Command::new(root().join("xtask/scripts/setup"));
     setup.args(BTreeSet::from_iter(packages));
     run_command(setup)?;
-    let (jobs, unprepared) = prepare(selected.iter().map(|(_, part)| *part));
+    let jobs = prepare(selected.iter().map(|(_, part)| *part))?;
     let preparation = started.elapsed();
-    let mut outcomes = run_jobs(jobs, args.force)?;
-    outcomes.extend(unprepared);
+    let outcomes = run_jobs(jobs, args.force)?;
     let summary = Summary {
         preparation,
         outcomes,
@@ -72,25 +72,15 @@ fn lock() -> Result<File> {
     Ok(file)
 }
 
-/// Prepares the parts up to the first error, which later parts would mostly repeat. Returns the others as failures.
-fn prepare(parts: impl Iterator<Item = &'static Part>) -> (Vec<Job>, Vec<Outcome>) {
-    let (mut builds, mut jobs, mut failures) = (Builds::default(), Vec::new(), Vec::new());
+/// Builds and fetches what the parts need. An error ends the run, so that the compiler's messages end the output.
+fn prepare(parts: impl Iterator<Item = &'static Part>) -> Result<Vec<Job>> {
+    let mut builds = Builds::default();
+    let mut jobs = Vec::new();
     for part in parts {
-        let job = if failures.is_empty() {
-            builds.prepare(part).context("cannot prepare it")
-        } else {
-            Err(anyhow!("not run"))
-        };
-        match job {
-            Ok(job) => jobs.push(job),
-            Err(error) => failures.push(Outcome {
-                part: part.name,
-                time: Duration::ZERO,
-                result: Err(error),
-            }),
-        }
+        let job = builds.prepare(part);
+        jobs.push(job.with_context(|| format!("cannot prepare the part {}", part.name))?);
     }
-    (jobs, failures)
+    Ok(jobs)
 }
 
 /// Runs the jobs in turn, except that Clippy and the short simulation use the CPU while crowded host tests wait.
@@ -137,25 +127,22 @@ fn run_job(job: Job, force: bool) -> Outcome {
 /// Runs a part's commands and the checks that belong to its kind. Returns the tests that were skipped.
 fn execute(work: Work, commands: Vec<Command>) -> Result<String> {
     let run = |command| match work {
-        Work::Unit(_) | Work::Hosts(..) | Work::Simulation(_) => run_within(command, TEST_TIMEOUT),
+        Work::Unit(_) | Work::Hosts(..) => failures::run_within(command, Format::Tests, TEST_TIMEOUT),
+        Work::Simulation(_) => failures::run_within(command, Format::Simulation, TEST_TIMEOUT),
         // These may have to compile first.
-        Work::Tidy | Work::Clippy | Work::Make(_) => run_command(command),
+        Work::Tidy | Work::Clippy => failures::run(command, Format::Diagnostics),
+        Work::Make(_) => failures::run(command, Format::Other),
     };
     // A failed command does not stop the others, so that one run reports all failures.
-    let run_commands = || {
-        Vec::from_iter(commands.into_iter().map(run))
-            .into_iter()
-            .collect::<Result<()>>()
-    };
+    let run_commands = || failures::combine(commands.into_iter().map(run));
     match work {
         Work::Unit(_) => return skipped_during(run_commands),
         Work::Hosts(..) => return skipped_during(|| leaks::check(run_commands)),
-        Work::Tidy => {
-            tidy::run()?;
-            run_commands()?;
-            clients::scenarios::lint()?;
-            clients::dashboard::lint()?;
-        }
+        Work::Tidy => failures::combine([
+            run_commands(),
+            clients::scenarios::lint(),
+            clients::dashboard::lint(),
+        ])?,
         Work::Clippy | Work::Simulation(_) | Work::Make(_) => run_commands()?,
     }
     Ok(String::new())
@@ -175,8 +162,26 @@ mod tests {
     fn a_program_that_hangs_is_killed_and_fails() {
         let mut command = Command::new("sleep");
         command.arg("infinity");
-        let error = run_within(command, Duration::ZERO).unwrap_err();
+        let error = failures::run_within(command, Format::Other, Duration::ZERO).unwrap_err();
         assert!(error.to_string().contains("SIGKILL"), "{error}");
+    }
+
+    #[test]
+    fn the_error_of_a_real_test_program_reaches_the_report() {
+        // Without `sleep` on its path, the test above fails.
+        let name = "ci::tests::a_program_that_hangs_is_killed_and_fails";
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", name]);
+        command
+            .env("PATH", "/nonexistent")
+            .env_remove("RUST_TEST_NOCAPTURE");
+        let error = failures::run(command, Format::Tests).unwrap_err();
+        let report = failures::report([("unit", &error)].into_iter());
+        assert!(
+            report.starts_with(&format!("\nFAILED unit: {name}\nthread '")),
+            "{report}"
+        );
+        assert!(report.contains("cannot start sleep"), "{report}");
     }
 
     #[test]

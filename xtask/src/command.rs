@@ -7,7 +7,7 @@ use std::{
     ffi::OsStr,
     fs, io,
     path::PathBuf,
-    process::{ChildStdout, Command, ExitStatus, Stdio},
+    process::{Child, ChildStdout, Command, ExitStatus, Stdio},
     sync::mpsc::{self, RecvTimeoutError},
     thread,
     time::{Duration, Instant},
@@ -66,19 +66,17 @@ pub(crate) fn run(command: Command) -> Result<()> {
     timed(command, Command::status)
 }
 
-/// Like [`run`], but kills the program once it has run for `limit`.
-pub(crate) fn run_within(command: Command, limit: Duration) -> Result<()> {
-    timed(command, |command| {
-        let mut child = command.spawn()?;
-        let (pid, (_running, ended)) = (Pid::from_child(&child), mpsc::channel::<()>());
-        thread::spawn(move || {
-            if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
-                eprintln!("xtask: killing a program that has not ended in {limit:?}");
-                let _may_have_exited = kill_process(pid, Signal::KILL);
-            }
-        });
-        child.wait()
-    })
+/// Waits for a program, and kills it once it has run for `limit`.
+pub(crate) fn wait_within(mut child: Child, limit: Duration) -> io::Result<ExitStatus> {
+    let pid = Pid::from_child(&child);
+    let (_running, ended) = mpsc::channel::<()>();
+    thread::spawn(move || {
+        if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            eprintln!("xtask: killing a program that has not ended in {limit:?}");
+            let _may_have_exited = kill_process(pid, Signal::KILL);
+        }
+    });
+    child.wait()
 }
 
 /// Like [`run`], but passes the standard output to `read`, which must consume it.
@@ -92,7 +90,11 @@ pub(crate) fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout
     value.context("the program has no standard output")?
 }
 
-fn timed(mut command: Command, run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>) -> Result<()> {
+/// Logs a command, calls `run` to start it and wait for it, and fails unless it exits with 0.
+pub(crate) fn timed(
+    mut command: Command,
+    run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>,
+) -> Result<()> {
     let words: Vec<_> = std::iter::once(command.get_program())
         // Leave out the list of test names, which can fill a screen.
         .chain(command.get_args().take_while(|word| *word != "--exact"))

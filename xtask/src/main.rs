@@ -15,6 +15,7 @@ mod ci;
 mod clients;
 mod command;
 mod explore;
+mod failures;
 mod firewalls;
 mod image;
 mod sim;

@@ -54,7 +54,7 @@ impl Builds {
         // xtask itself pins the versions of the tools.
         let mut programs = BTreeSet::from([root().join("target/debug/xtask")]);
         let (commands, scope) = match part.work {
-            Work::Tidy => (vec![cargo(["fmt", "--all", "--check"])], Scope::Everything),
+            Work::Tidy => (tidy(), Scope::Everything),
             Work::Clippy => (clippy(), Scope::Code),
             Work::Unit(folders) => (self.unit(folders, &mut programs)?, Scope::DataOf(folders)),
             Work::Simulation(seeds) => {
@@ -171,11 +171,21 @@ impl Builds {
     }
 }
 
+fn tidy() -> Vec<Command> {
+    // As a separate process, `tidy` has an output from which its findings can be read.
+    let mut conventions = cargo_like(root().join("target/debug/xtask"));
+    conventions.arg("tidy");
+    vec![
+        conventions,
+        cargo(["fmt", "--all", "--check", "--", "--color=never"]),
+    ]
+}
+
 fn clippy() -> Vec<Command> {
     // `--all-targets` leaves out the host tests, which have `test = false`, and overrides `--test`.
     Vec::from(["--all-targets", "--test=*"].map(|targets| {
         let mut clippy = cargo_for_tests("clippy");
-        clippy.args([targets, "--", "--deny", "warnings"]);
+        clippy.args([targets, "--color=never", "--", "--deny", "warnings"]);
         clippy
     }))
 }

@@ -3,6 +3,7 @@
 //! Each test checks only for leaks of its own nodes. This check compares the mounts, cgroups, network links,
 //! processes and system directories of the whole machine before and after the run.
 
+use crate::failures;
 use anyhow::{Context, Result, bail};
 use std::{
     collections::BTreeSet,
@@ -22,10 +23,7 @@ const CGROUP_DEPTH: usize = 6;
 pub(super) fn check(tests: impl FnOnce() -> Result<()>) -> Result<()> {
     let before = Inventory::take()?;
     let result = tests();
-    match (result, await_cleanup(&before)) {
-        (Err(failure), Err(leak)) => bail!("{failure:#}; {leak:#}"),
-        (result, cleanup) => result.and(cleanup),
-    }
+    failures::combine([result, await_cleanup(&before)])
 }
 
 fn await_cleanup(before: &Inventory) -> Result<()> {

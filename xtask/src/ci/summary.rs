@@ -1,6 +1,7 @@
-//! The table of times and results with which a run ends.
+//! The end of a run: the table of times and results, and the error of each failed test.
 
 use super::records::Pass;
+use crate::failures;
 use anyhow::{Result, ensure};
 use std::{fmt, time::Duration};
 
@@ -35,7 +36,12 @@ impl fmt::Display for Summary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "{}  building and fetching", minutes(self.preparation))?;
         self.outcomes.iter().try_for_each(|outcome| outcome.fmt(out))?;
-        writeln!(out, "{}  total", minutes(self.total))
+        writeln!(out, "{}  total", minutes(self.total))?;
+        let errors = self
+            .outcomes
+            .iter()
+            .filter_map(|outcome| Some((outcome.part, outcome.result.as_ref().err()?)));
+        out.write_str(&failures::report(errors))
     }
 }
 
@@ -71,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_each_step_and_the_total() {
+    fn the_table_has_each_step_and_the_total_and_the_errors_follow_it() {
         let outcome = |part, seconds, result| Outcome {
             part,
             time: Duration::from_secs(seconds),
@@ -97,6 +103,9 @@ mod tests {
             "        SKIPPED: s3",
             "  0:59  two: FAILED: a leak",
             " 11:04  total",
+            "",
+            "FAILED two: the part",
+            "a leak",
         ];
         assert_eq!(Vec::from_iter(summary.to_string().lines()), expected);
     }

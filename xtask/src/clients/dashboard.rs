@@ -1,7 +1,10 @@
 //! Installs Playwright and the packages of the dashboard's libraries, and checks the dashboard's JavaScript.
 
 use super::{npm, scenarios};
-use crate::command::{root, run};
+use crate::{
+    command::root,
+    failures::{self, Format},
+};
 use anyhow::Result;
 
 const TESTS: &str = "tests/tests/dashboard";
@@ -15,5 +18,5 @@ pub(crate) fn lint() -> Result<()> {
     // The linter and the type checker are those of the client scenarios.
     scenarios::install_libraries()?;
     install()?;
-    run(npm::with_node(&root().join(TESTS).join("lint"))?)
+    failures::run(npm::with_node(&root().join(TESTS).join("lint"))?, Format::Other)
 }

@@ -7,7 +7,10 @@ use super::{
     npm::{self, with_node},
     pip_install,
 };
-use crate::command::{root, run};
+use crate::{
+    command::root,
+    failures::{self, Format},
+};
 use anyhow::Result;
 use std::{path::PathBuf, process::Command};
 
@@ -45,7 +48,7 @@ pub(crate) fn lint() -> Result<()> {
         let mut command = with_node(&clients().join(program))?;
         command.env("PYTHONPATH", clients().join("python/packages"));
         command.args(args).current_dir(sources());
-        run(command)?;
+        failures::run(command, Format::Other)?;
     }
     // The example is not type-checked, because only its image has its libraries.
     ["docs", "compose-examples/alembic/app"]
@@ -59,7 +62,7 @@ fn lint_python(dir: &str) -> Result<()> {
         command.args(args).args(["--no-cache", "--config"]);
         command.arg(sources().join("pyproject.toml"));
         command.current_dir(root().join(dir));
-        run(command)?;
+        failures::run(command, Format::Other)?;
     }
     Ok(())
 }
