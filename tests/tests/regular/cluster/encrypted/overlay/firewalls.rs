@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::process::{Child, Stdio};
 use std::thread;
 
-/// The ports that the documentation tells users to open.
+/// The ports that the documentation tells users to open to the cluster's nodes.
 const PORTS: [&str; 3] = ["2377/tcp", "2378/udp", "51877/udp"];
 
 /// Configuration of a system bus on the host's private `/run` that starts no services.
@@ -31,8 +31,12 @@ fn networks_work_beside_ufw() -> Result<()> {
             "cp",
             "-rL /usr/share/ufw/iptables/. /usr/share/ufw/ufw.conf /etc/ufw/",
         )?;
-        for port in PORTS {
-            host.run("ufw", &format!("allow {port}"))?;
+        for node in HOSTS {
+            host.run("ufw", &format!("allow from {node} to any port 2377 proto tcp"))?;
+            host.run(
+                "ufw",
+                &format!("allow from {node} to any port 2378,51877 proto udp"),
+            )?;
         }
         host.run("ufw", "--force enable")
     })?;
@@ -73,10 +77,14 @@ fn start_firewalld(host: &Host) -> Result<[Daemon; 2]> {
         "sed",
         "-i s/^NftablesTableOwner=yes/NftablesTableOwner=no/ /etc/firewalld/firewalld.conf",
     )?;
-    host.run(
-        "firewall-offline-cmd",
-        &PORTS.map(|port| format!("--add-port={port}")).join(" "),
-    )?;
+    host.run("firewall-offline-cmd", "--new-service=shoal")?;
+    let ports = PORTS.map(|port| format!("--add-port={port}")).join(" ");
+    host.run("firewall-offline-cmd", &format!("--service=shoal {ports}"))?;
+    let rules = HOSTS.map(|node| {
+        format!("--add-rich-rule=rule family=ipv4 source address={node} service name=shoal accept")
+    });
+    let added = host.command("firewall-offline-cmd").args(rules).output()?;
+    ensure!(added.status.success(), "{added:?}");
     let firewalld = Daemon::start(host, "firewalld", "--nofork --nopid --log-target console")?;
     until("firewalld", WAIT_TIMEOUT * 2, || {
         host.run("firewall-cmd", "--state")
