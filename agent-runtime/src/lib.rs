@@ -50,7 +50,7 @@ pub use runtime::create::CreateError;
 pub use runtime::data_users::{DataUser, FreezeLease};
 pub use runtime::files::{FileStream, FilesRoot, PutFiles};
 pub use runtime::internal::InternalContainer;
-pub use runtime::kill::KillError;
+pub use runtime::kill::{KillError, KillFailure};
 pub use runtime::limits::LimitsError;
 pub use runtime::list::ListError;
 pub use runtime::namespace::NamespaceError;

@@ -95,6 +95,17 @@ struct ContainerEntry {
     operation_lock: tokio::sync::Mutex<()>,
     is_monitored: AtomicBool,
     exit_state: watch::Sender<ExitState>,
+    last_kill: watch::Sender<KillAttempt>,
+}
+
+/// The result of the latest attempt to send SIGKILL to a container.
+#[derive(Debug, Clone, Default)]
+enum KillAttempt {
+    #[default]
+    None,
+    Sent,
+    /// The kernel refused the signal with this error.
+    Refused(String),
 }
 
 #[derive(Debug, Clone, Default)]
@@ -176,6 +187,11 @@ impl Inner {
         RunDir::new(&self.config.run_dir, id.as_str())
     }
 
+    fn existing_entry(&self, id: &ContainerId) -> Option<Arc<ContainerEntry>> {
+        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.get(id).cloned()
+    }
+
     fn entry(&self, id: &ContainerId) -> Arc<ContainerEntry> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(
@@ -200,6 +216,7 @@ impl Inner {
     fn monitor(self: &Arc<Self>, entry: &Arc<ContainerEntry>, id: &ContainerId) {
         if !entry.is_monitored.swap(true, Ordering::AcqRel) {
             entry.exit_state.send_replace(ExitState::Pending);
+            entry.last_kill.send_replace(KillAttempt::None);
             tokio::spawn(exit_monitor::watch(
                 Arc::clone(self),
                 Arc::clone(entry),
@@ -219,6 +236,7 @@ impl ContainerEntry {
             operation_lock: tokio::sync::Mutex::new(()),
             is_monitored: AtomicBool::new(false),
             exit_state: watch::Sender::default(),
+            last_kill: watch::Sender::default(),
         }
     }
 

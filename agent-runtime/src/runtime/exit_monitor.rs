@@ -90,7 +90,7 @@ async fn resolve_exit(
     Ok(to_exit(record, directory))
 }
 
-fn open_main_process(directory: &RunDir) -> io::Result<Option<Process>> {
+pub(super) fn open_main_process(directory: &RunDir) -> io::Result<Option<Process>> {
     let record = PidRecord::read(&directory.join(layout::INIT_PID)).map_err(io::Error::other)?;
     let process = record.as_ref().map(Process::from_record).transpose()?;
     Ok(process.flatten())

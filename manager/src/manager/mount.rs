@@ -94,7 +94,12 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let needs = NeedsService::new(handle(), Arc::clone(&deps.resolver));
     let host_paths = HostPathsService::new(handle(), components.nodes.clone());
     let resolver = Arc::new(Resolver::new(deps.resolver, finder));
-    let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
+    let containers = ContainersService::new(
+        handle(),
+        Arc::clone(&resolver),
+        components.nodes.clone(),
+        facts.node.clone(),
+    );
     let mirrors = crate::leader::mirrors::MirrorRunner {
         handle: handle(),
         nodes: components.nodes.clone(),

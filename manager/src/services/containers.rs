@@ -3,6 +3,7 @@
 //! A standalone container is stored as a service, so writes become ordinary store requests. This module also
 //! builds the user-facing view of a container.
 
+mod exits;
 mod wait;
 
 use super::{
@@ -13,6 +14,7 @@ use super::{
 use crate::{
     access::{CallScope, Caller, caller_node},
     driver::{DriverHandle, WriteError},
+    routing::NodeRouter,
 };
 use shoal_api::{
     convert::{Details, Malformed, status},
@@ -43,13 +45,19 @@ const ALL_NODES: &str = "*";
 pub(crate) struct ContainersService {
     handle: DriverHandle,
     images: Arc<Resolver>,
+    nodes: NodeRouter,
     /// This manager's node.
     node: NodeId,
 }
 
 impl ContainersService {
-    pub(crate) fn new(handle: DriverHandle, images: Arc<Resolver>, node: NodeId) -> Self {
-        Self { handle, images, node }
+    pub(crate) fn new(handle: DriverHandle, images: Arc<Resolver>, nodes: NodeRouter, node: NodeId) -> Self {
+        Self {
+            handle,
+            images,
+            nodes,
+            node,
+        }
     }
 
     /// Returns the scope of a container lookup: the named node, or else the receiving node first and then all
@@ -108,6 +116,29 @@ impl ContainersService {
         }))
     }
 
+    /// Kills a container and waits for its exit. Returns `None` if it does not exist or has no process to kill.
+    async fn kill(
+        &self,
+        caller: &Origin,
+        container: Option<&v1::ContainerReference>,
+    ) -> Result<Option<v1::ContainerChanged>, Status> {
+        let Some(Ok(service)) = container.map(|container| self.resolve_container(caller, container)) else {
+            return Ok(None);
+        };
+        let tasks = exits::live_tasks(&self.handle.view(), &service.id);
+        if tasks.is_empty() {
+            return Ok(None);
+        }
+        // The stop checks the caller's rights, and keeps the restart policy from replacing the process.
+        let stop = ContainerChange::Stop(exits::kill_options());
+        let stopped = self.change((caller.clone(), String::new()), container.cloned(), stop);
+        let stopped = stopped.await?.into_inner();
+        for task in tasks {
+            task.confirm_kill(&self.nodes, &self.handle).await?;
+        }
+        Ok(Some(stopped))
+    }
+
     /// Returns a position at or after the entry of the write that just completed.
     fn position(&self) -> Option<v1::Position> {
         Some(Position::of(&self.handle.view()).into())
@@ -155,6 +186,7 @@ async fn cancel_join(handle: &DriverHandle, node: &NodeId) {
 }
 
 /// The origin of a call.
+#[derive(Clone)]
 struct Origin {
     scope: CallScope,
     /// The manager that forwarded the call, if any.
@@ -297,9 +329,32 @@ impl Containers for ContainersService {
     ) -> RpcResult<v1::ContainerChanged> {
         let caller = caller(&request);
         let message = request.into_inner();
+        let mut container = message.container;
+        let mut killed = None;
+        // If this is a retry of a removal that has taken effect, the name may belong to a new container.
+        let is_retry = parse_request_id(&message.request_id)?
+            .is_some_and(|id| self.handle.view().request_outcome(&id).is_some());
+        if message.force && !is_retry {
+            // The container stays in the store until its process is gone, so that a repeated call fails too.
+            killed = self.kill(&caller, container.as_ref()).await?;
+        }
+        if let (Some(container), Some(killed)) = (&mut container, &killed) {
+            // Another container may have taken the name during the wait.
+            container.container.clone_from(&killed.id);
+        }
         let change = ContainerChange::Remove { force: message.force };
-        self.change((caller, message.request_id), message.container, change)
-            .await
+        let removed = self.change((caller, message.request_id), container, change).await;
+        match (removed, killed) {
+            // The exit has already removed a container with `--rm`.
+            (Err(error), Some(killed)) if error.code() == tonic::Code::NotFound => {
+                Ok(Response::new(v1::ContainerChanged {
+                    changed: true,
+                    position: self.position(),
+                    ..killed
+                }))
+            }
+            (removed, _) => removed,
+        }
     }
 
     async fn update_container(
@@ -438,7 +493,12 @@ impl Containers for ContainersService {
         let message = request.into_inner();
         let container = message.container.clone().unwrap_or_default();
         let found = self.resolve_container(&caller, &container)?;
-        let waiting = wait::wait_for(self.handle.clone(), found, message.condition())?;
+        let waiting = wait::wait_for(
+            self.handle.clone(),
+            self.nodes.clone(),
+            found,
+            message.condition(),
+        )?;
         Ok(Response::new(Box::pin(waiting)))
     }
 }

@@ -29,6 +29,7 @@ mod stack_tasks;
 mod strict_clients;
 mod suite;
 mod tools;
+mod unkillable;
 mod volumes;
 
 use anyhow::{Context, Result, bail, ensure};

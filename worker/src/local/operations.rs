@@ -31,6 +31,9 @@ impl LocalService {
             KillError::NotFound(_) | KillError::NotRunning(_) => not_running(&target),
             KillError::Signal { .. } => error_status(ErrorCode::Internal, &error),
         })?;
+        if signal == Signal::KILL {
+            self.exit_of(&target).await?;
+        }
         Ok(v1::ContainerKillResponse {})
     }
 

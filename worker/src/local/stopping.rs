@@ -2,12 +2,15 @@
 //!
 //! The managers see an ordinary exit, so a service replaces the task according to its restart policy. A
 //! standalone container that a user ends with a signal is marked, and is not restarted.
+//!
+//! `stop`, `kill` and `rm --force` all wait in `exit_of`, which fails if the process survives SIGKILL.
 
 use super::operations::{not_running, parse_signal};
 use super::{LocalService, error_status, target::Target};
 use crate::tasks::name::task_of;
 use crate::tasks::task::DEFAULT_GRACE;
-use shoal_agent_runtime::{KillError, Signal};
+use shoal_agent_runtime::{KillError, KillFailure, Signal};
+use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode};
 use shoal_core::model::StopOptions;
 use tonic::Status;
@@ -30,18 +33,18 @@ impl LocalService {
             service
                 .signal_if_running(&target, signal.unwrap_or(Signal::TERM))
                 .await?;
-            if let Ok(exit) = tokio::time::timeout(grace, service.exit_of(&target)).await {
+            if let Ok(exit) = tokio::time::timeout(grace, service.exit_code_of(&target)).await {
                 return exit;
             }
             service.signal_if_running(&target, Signal::KILL).await?;
-            service.exit_of(&target).await
+            service.exit_code_of(&target).await
         });
         let stopped = stopping.await;
         stopped.map_err(|error| error_status(ErrorCode::Internal, &error))?
     }
 
     pub(super) async fn wait_container(&self, reference: &str) -> Result<v1::ContainerExit, Status> {
-        self.exit_of(&self.resolve_target(reference).await?).await
+        self.exit_code_of(&self.resolve_target(reference).await?).await
     }
 
     /// Exempts a standalone container's next exit from its restart policy, if `signal` is meant to end it.
@@ -65,17 +68,40 @@ impl LocalService {
         }
     }
 
-    /// Waits for the exit. The task's report has the exit code of a container that is already removed.
-    async fn exit_of(&self, target: &Target) -> Result<v1::ContainerExit, Status> {
-        let code = match self.runtime.wait(&target.container).await {
+    /// Waits for the exit, and returns its code.
+    async fn exit_code_of(&self, target: &Target) -> Result<v1::ContainerExit, Status> {
+        let code = self.exit_of(target).await?;
+        code.map(|code| v1::ContainerExit { code })
+            .ok_or_else(|| not_running(target))
+    }
+
+    /// Waits until the process is gone, and returns its exit code if that is known. Fails with
+    /// [`ErrorCode::Internal`] if the process survives SIGKILL.
+    pub(super) async fn exit_of(&self, target: &Target) -> Result<Option<i32>, Status> {
+        let exit = tokio::select! {
+            biased;
+            exit = self.runtime.wait(&target.container) => exit,
+            Some(failure) = self.runtime.kill_failure(&target.container) => {
+                return Err(still_running(target, &failure));
+            }
+        };
+        // The task's report has the exit code of a container that is already removed.
+        Ok(match exit {
             Ok(exit) => Some(exit.code),
             Err(_removed) => self
                 .last_posted(target)
                 .and_then(|posted| posted.report.exit_code),
-        };
-        code.map(|code| v1::ContainerExit { code })
-            .ok_or_else(|| not_running(target))
+        })
     }
+}
+
+fn still_running(target: &Target, failure: &KillFailure) -> Status {
+    let hint = match failure {
+        KillFailure::Refused(_) => "look for AppArmor or SELinux denials in the kernel's log on its node",
+        KillFailure::Stuck(_) => "check its node for a disk or network file system that does not respond",
+    };
+    let message = format!("{} is still running: {failure}", target.name);
+    status(Details::new(ErrorCode::Internal, message).with_hint(hint))
 }
 
 /// Returns whether a signal is a request to end a container, rather than to reload or report something.

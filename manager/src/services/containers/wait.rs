@@ -2,8 +2,11 @@
 //!
 //! It follows this manager's applied state, which is at least as new as the request when the wait begins.
 
-use super::container_view;
-use crate::driver::{DriverHandle, Subscription};
+use super::{container_view, exits};
+use crate::{
+    driver::{DriverHandle, Subscription},
+    routing::NodeRouter,
+};
 use shoal_api::{
     convert::Malformed,
     v1::{self, ContainerCondition as Condition},
@@ -31,9 +34,10 @@ struct ObservedContainer {
 }
 
 /// Returns a stream that yields one response once the condition holds. The stream's headers are sent
-/// immediately.
+/// immediately. A wait for the end of a stop fails if the process survives SIGKILL.
 pub(super) fn wait_for(
     handle: DriverHandle,
+    nodes: NodeRouter,
     service: Arc<Service>,
     condition: Condition,
 ) -> Result<impl Stream<Item = Result<v1::OwnContainer, Status>> + Send, Status> {
@@ -57,9 +61,16 @@ pub(super) fn wait_for(
     let initial = handle
         .subscribe(None)
         .map_err(|behind| Status::unavailable(behind.to_string()))?;
-    Ok(futures::stream::once(follow(
-        handle, initial, observed, condition,
-    )))
+    let mut tasks = exits::live_tasks(&view, &service.id).into_iter();
+    let stopping = tasks.find(|task| task.is_stopping && condition == Condition::NotRunning);
+    let kill_failure = async move { stopping?.kill_failure(&nodes).await };
+    Ok(futures::stream::once(async move {
+        tokio::select! {
+            biased;
+            result = follow(handle, initial, observed, condition) => result,
+            Some(error) = kill_failure => Err(error),
+        }
+    }))
 }
 
 async fn follow(

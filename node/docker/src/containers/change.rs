@@ -197,7 +197,7 @@ pub(super) async fn stop(app: App, request: Request) -> Result<HttpResponse, Api
         if container.running_task().is_err() {
             return Ok(empty(StatusCode::NOT_MODIFIED));
         }
-        // This fails only if the process has exited meanwhile.
+        // The process may have exited meanwhile. If it survives, the wait below fails.
         drop(task_lifecycle::stop(&app, &container, stop_options(&request)?).await);
     }
     wait_for(&app, &resolved.id, ContainerCondition::NotRunning).await?;
@@ -264,7 +264,7 @@ pub(super) async fn kill(app: App, request: Request) -> Result<HttpResponse, Api
             .into_inner()
             .changed
         {
-            // An earlier stop is still waiting for the process. This fails only if it has exited meanwhile.
+            // An earlier stop is still waiting for the process. If it survives, the wait below fails.
             drop(task_lifecycle::stop(&app, &resolved, task_lifecycle::killing()).await);
         }
         wait_for(&app, &standalone.id, ContainerCondition::NotRunning).await?;
@@ -328,7 +328,7 @@ pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, A
     // Disconnect the clients that wait for a start.
     drop(app.attachments.take(&id));
     if let Ok(container) = container.running_task() {
-        // Clients reuse the container's ports at once. This fails only if the process is already gone.
+        // Clients reuse the container's ports at once, and a manager of release 0.4 does not wait for the exit.
         drop(
             app.shoald
                 .local()

@@ -234,6 +234,29 @@ pub(super) async fn freeze(mut destination: Destination, names: &Services, is_fr
     super::containers::watch_until(&destination.connection, &services, examine).await
 }
 
+/// Waits for the services' processes to exit, and returns the error of a node on which one survives SIGKILL.
+/// Returns `None` for every other outcome, which the tasks' states will show.
+pub(super) async fn kill_failure(destination: &Destination, services: &[Service]) -> Option<anyhow::Error> {
+    let state = ProjectState::read(destination).await.ok()?;
+    let resolver = ContainerResolver::new(&destination.client, NodeArg::default());
+    let resolver = resolver.await.ok()?;
+    let tasks = services.iter().flat_map(|service| state.tasks(&service.id));
+    for task in tasks.filter(|task| !task.status.state.is_terminal()) {
+        let Ok(target) = resolver.resolve(task.id.as_str()).await else {
+            continue;
+        };
+        let request = v1::ContainerWaitRequest {
+            container: target.container,
+        };
+        if let Err(status) = target.connection.local().container_wait(request).await
+            && status.code() == tonic::Code::Internal
+        {
+            return Some(rpc_error(status));
+        }
+    }
+    None
+}
+
 /// Sends a signal to the main processes of the services.
 pub(super) async fn signal(destination: &Destination, services: &[Service], signal: &str) -> Result<()> {
     let state = ProjectState::read(destination).await?;

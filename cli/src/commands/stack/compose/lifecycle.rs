@@ -357,7 +357,10 @@ async fn stop_now(destination: &Destination, services: &[Service], options: Stop
             })
             .then_some(()))
     };
-    watch_until(&destination.connection, services, examine).await
+    tokio::select! {
+        result = watch_until(&destination.connection, services, examine) => result,
+        Some(error) = Box::pin(access::kill_failure(destination, services)) => Err(error),
+    }
 }
 
 async fn request(
