@@ -1,8 +1,8 @@
 //! Loads the default AppArmor profile for containers, and reloads it if it has been unloaded.
 //!
 //! Runs when the runtime opens and before each process that uses the profile starts. If loading fails,
-//! containers run without a profile and the failure is reported as a [`HostProblem`]. If the profile is
-//! loaded, `shoal-spawn` either applies it or refuses to start the process.
+//! containers run without a profile, or with the version that was loaded before, and the failure is reported
+//! as a [`HostProblem`]. If the profile is loaded, `shoal-spawn` either applies it or refuses to start the process.
 
 use std::io;
 use std::path::PathBuf;
@@ -52,7 +52,16 @@ pub struct HostProblem {
 pub(crate) struct AppArmor {
     /// `None` if the kernel lacks AppArmor or it is disabled.
     host: Option<Host>,
-    last_failure: Mutex<Option<(Instant, HostProblem)>>,
+    last_failure: Mutex<Option<LoadFailure>>,
+}
+
+/// A failed attempt to load the default profile.
+#[derive(Debug)]
+struct LoadFailure {
+    at: Instant,
+    problem: HostProblem,
+    /// Whether the kernel kept a profile of that name, which an older release may have loaded.
+    kept_previous: bool,
 }
 
 /// Host paths used to query and load profiles.
@@ -92,11 +101,10 @@ impl AppArmor {
     pub(crate) async fn profile(&self) -> Option<String> {
         let host = self.host.as_ref()?;
         let mut failed = self.last_failure.lock().await;
-        if !host.has_default_profile()
-            && failed
-                .as_ref()
-                .is_none_or(|(at, _)| at.elapsed() >= RETRY_INTERVAL)
-        {
+        let is_due = failed
+            .as_ref()
+            .is_none_or(|failure| failure.at.elapsed() >= RETRY_INTERVAL);
+        if is_due && host.needs_load(failed.as_ref()) {
             host.try_load(&mut failed).await;
         }
         host.has_default_profile().then(|| PROFILE.to_owned())
@@ -124,18 +132,21 @@ impl AppArmor {
         }
     }
 
-    /// Returns the reason why containers run without the default profile, if they do.
+    /// Returns the reason why containers run without the current default profile, if they do.
     pub(crate) async fn problem(&self) -> Option<HostProblem> {
         let host = self.host.as_ref()?;
         let failed = self.last_failure.lock().await;
-        failed
-            .as_ref()
-            .map(|(_, problem)| problem.clone())
-            .filter(|_| !host.has_default_profile())
+        let failure = failed.as_ref()?;
+        host.needs_load(Some(failure)).then(|| failure.problem.clone())
     }
 }
 
 impl Host {
+    /// Returns whether the default profile is missing, or could not be replaced with this release's version.
+    fn needs_load(&self, failure: Option<&LoadFailure>) -> bool {
+        failure.is_some_and(|failure| failure.kept_previous) || !self.has_default_profile()
+    }
+
     fn has_default_profile(&self) -> bool {
         self.is_loaded(PROFILE)
     }
@@ -146,7 +157,7 @@ impl Host {
         names.into_iter().any(|(name, _mode)| name == profile)
     }
 
-    async fn try_load(&self, failed: &mut Option<(Instant, HostProblem)>) {
+    async fn try_load(&self, failed: &mut Option<LoadFailure>) {
         let problem = match tokio::time::timeout(PARSER_TIMEOUT, self.compile_and_load()).await {
             Ok(Ok(())) if self.has_default_profile() => None,
             Ok(Ok(())) => Some((
@@ -160,11 +171,20 @@ impl Host {
             )),
         };
         *failed = problem.map(|(reason, remedy)| {
-            tracing::warn!(profile = PROFILE, reason, "containers run without an AppArmor profile");
-            let description = format!(
-                "AppArmor is active, but containers run without a profile: {PROFILE} could not be loaded: {reason}"
-            );
-            (Instant::now(), HostProblem { description, remedy })
+            tracing::warn!(profile = PROFILE, reason, "cannot load the AppArmor profile");
+            let kept_previous = self.has_default_profile();
+            let consequence = if kept_previous {
+                "containers run with a profile that may be outdated"
+            } else {
+                "containers run without a profile"
+            };
+            let description =
+                format!("AppArmor is active, but {consequence}: {PROFILE} could not be loaded: {reason}");
+            LoadFailure {
+                at: Instant::now(),
+                problem: HostProblem { description, remedy },
+                kept_previous,
+            }
         });
     }
 

@@ -49,6 +49,10 @@ asking() { # until /tmp/enough is there: a line for each request
     done > /tmp/asked
 }
 same() { [ "$1" = "$2" ] || { echo "before: $1, after: $2"; false; }; }
+labelled() { # LABEL COMMAND...: runs the command on the host with this AppArmor label
+    sh -c 'echo "exec $0" > /proc/self/attr/apparmor/exec && exec "$@"' "$@"
+}
+load_profile() { echo "$1" | apparmor_parser --replace --skip-cache; }
 finish() {
     since_boot "all is done"
     if [ $failed = 0 ]; then echo "vm: passed"; else echo "vm: failed"; fi
@@ -64,7 +68,10 @@ if [ "${only_shares:-}" = true ]; then . /opt/shares.sh; finish; fi
 since_boot "the demo begins"
 check "the demo shows all that it has to" demo
 since_boot "the demo is over"
-check "a cluster comes up" shoal dev up --detach
+# The daemon runs under a profile like the one that it advises for user namespaces, and must replace an outdated profile.
+check "the daemon's profile is loaded" load_profile 'profile shoald flags=(unconfined) { }'
+check "an outdated profile is loaded" load_profile 'profile shoal-default { file, }'
+check "a cluster comes up" labelled shoald shoal dev up --detach
 check "an image is imported" shoal image import image.tar box:1
 check "a service runs" shoal service create --name box --network host --limit-memory 32M --limit-pids 20 --limit-cpu 0.5 box:1 sleep 1000
 check "its memory is limited" limit memory.max 33554432
@@ -75,6 +82,24 @@ check "the command has the filter" seen 'Seccomp:.2' inside box "cat /proc/self/
 check "the command is in the container's control group" seen '^0::/$' inside box "cat /proc/self/cgroup"
 check "it has the AppArmor profile" seen '^shoal-default .enforce.$' inside box "cat /proc/1/attr/apparmor/current"
 check "so has the command" seen '^shoal-default .enforce.$' inside box "cat /proc/self/attr/apparmor/current"
+peers='sleep 100 & cat /proc/$!/environ > /dev/null && kill $!'
+check "its processes may inspect and signal each other" inside box "$peers"
+# The kernel stacks labels like this if kernel.apparmor_restrict_unprivileged_unconfined is set, which older kernels lack.
+for label in 'shoal-default//&unconfined' 'shoal-default//&shoald'; do
+    check "so may processes with the label $label" labelled "$label" sh -c "$peers"
+    check "they may not signal the host" seen 'Permission denied' labelled "$label" sh -c 'kill -0 1'
+done
+check "a container starts" shoal run -d --name stopped --network none box:1 sleep 1000
+check "a daemon with a profile stops it" timeout 60 shoal stop -t 0 stopped
+check "it is removed" shoal rm stopped
+deaf='profile deaf flags=(attach_disconnected) { file, capability, network, unix, ptrace,'
+check "a profile that refuses signals is loaded" load_profile "$deaf deny signal, }"
+check "a container starts with it" shoal run -d --name deaf --network none --security-opt apparmor=deaf box:1 sleep 1000
+for command in kill "stop -t 0" "rm -f"; do
+    check "$command reports the refusal" seen 'still running.*Permission denied' sh -c "timeout 60 shoal $command deaf && echo succeeded"
+done
+check "the profile accepts signals" load_profile "$deaf signal, }"
+check "the container is removed then" shoal rm -f deaf
 check "it may not mount" refused mount -t tmpfs none /proc
 # The serial device exists and the container may create its node, so only the device filter can deny access.
 serial=$(cat /sys/class/tty/console/active)

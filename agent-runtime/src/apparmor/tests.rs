@@ -49,6 +49,28 @@ async fn reloads_profile_after_unload() {
 }
 
 #[tokio::test]
+async fn failure_to_replace_an_older_profile_is_reported_and_retried() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+    let apparmor = host(
+        &directory,
+        Some(&format!("test -e repaired || exit 1; {LOADING_PARSER}")),
+    );
+    fs::write(dir.join("profiles"), "shoal-default (enforce)\n").unwrap();
+    apparmor.load().await;
+    assert_eq!(apparmor.profile().await.as_deref(), Some(PROFILE));
+    let problem = apparmor.problem().await.unwrap();
+    assert!(problem.description.contains("may be outdated"), "{problem:?}");
+
+    fs::write(dir.join("repaired"), "").unwrap();
+    apparmor.last_failure.lock().await.as_mut().unwrap().at -= RETRY_INTERVAL;
+    assert_eq!(apparmor.profile().await.as_deref(), Some(PROFILE));
+    let parser_log = fs::read_to_string(dir.join("said")).unwrap();
+    assert_eq!(parser_log, format!("{POLICY}--replace --skip-cache\n"));
+    assert_eq!(apparmor.problem().await, None);
+}
+
+#[tokio::test]
 async fn load_failure_is_reported_with_remedy() {
     let directory = tempfile::tempdir().unwrap();
     let check = async |script: Option<&str>, description: &str, remedy: &str| {
