@@ -4,6 +4,7 @@
 //! `SHOAL_EXPLORE_SECONDS` for rounds with consecutive seeds or `SHOAL_EXPLORE_SCRIPT` for one round with the given steps.
 //! Without them, the test runs `FIXED_ROUNDS`.
 
+mod causes;
 mod checks;
 mod disruption;
 mod model;

@@ -4,9 +4,9 @@
 //! at first sight.
 
 use super::{
-    model::{check_migration_order, check_single_writer},
+    model::{Expectation, check_migration_order, check_single_writer},
     operator::Operator,
-    project::{Bind, DATABASE, STACK, Service},
+    project::{DATABASE, STACK, Service},
     records::{Period, Records},
     steps::Role,
     testbed::{FLOATING, NODES, Outcome, address},
@@ -45,7 +45,11 @@ impl Backup {
 impl Operator<'_> {
     /// Waits for the services that must run. `has_converged` means that the last command has reported that all do.
     pub(super) fn check_services(&mut self, has_converged: bool) -> Result<()> {
-        let is_degraded = self.testbed.is_degraded() && !has_converged;
+        let absent = if has_converged {
+            BTreeSet::new()
+        } else {
+            self.absent_volumes()?
+        };
         let since = SystemTime::now();
         let mut are_all_checked = true;
         self.model.instances.clear();
@@ -56,7 +60,11 @@ impl Operator<'_> {
             visitor.set_service(self.model.expected.compose_name(name));
         }
         for service in self.model.expected.services.clone() {
-            if self.model.must_run(&service, is_degraded) {
+            let expectation = self.model.expectation(&service, &absent);
+            if expectation == Expectation::RunsOrIsReported {
+                self.wait_for_tasks_or_report(&service)?;
+            }
+            if expectation == Expectation::Runs {
                 self.wait_for_service(&service, since)?;
             } else {
                 are_all_checked = false;
@@ -74,6 +82,31 @@ impl Operator<'_> {
             self.model.check_executions(newest)?;
         }
         Ok(())
+    }
+
+    /// Returns the volumes on the nodes that are off or drained.
+    fn absent_volumes(&self) -> Result<BTreeSet<String>> {
+        let mut absent = BTreeSet::new();
+        if self.testbed.off.or(self.testbed.drained).is_none() {
+            return Ok(absent);
+        }
+        for row in self.testbed.list("volume ls --cluster")? {
+            if self.testbed.is_unavailable(node_index(&text(&row, "Node"))?) {
+                absent.insert(text(&row, "Name"));
+            }
+        }
+        Ok(absent)
+    }
+
+    fn wait_for_tasks_or_report(&self, service: &Service) -> Result<()> {
+        let description = format!("{} to run, or `shoal status` to report it", service.name);
+        until(&description, RECOVERY_TIMEOUT, || {
+            let status = self.testbed.status()?;
+            if status.shows_missing_replicas(&service.compose_name()) {
+                return Ok(());
+            }
+            self.expect_tasks(service).with_context(|| status.describe())
+        })
     }
 
     fn wait_for_service(&mut self, service: &Service, since: SystemTime) -> Result<()> {
@@ -140,8 +173,13 @@ impl Operator<'_> {
         if let Some(writer) = self.writers.get(service.name).filter(|_| service.replicas > 0) {
             ensure!(writer.ledger().has_write_since(since), "no write is acknowledged");
         }
+        self.expect_tasks(service)
+    }
+
+    /// Checks that each replica has a running task on an available node.
+    fn expect_tasks(&self, service: &Service) -> Result<()> {
         let nodes = self.task_nodes(service.name)?;
-        let is_unavailable = |node: &usize| [self.testbed.off, self.testbed.drained].contains(&Some(*node));
+        let is_unavailable = |node: &usize| self.testbed.is_unavailable(*node);
         ensure!(
             nodes.len() == service.replicas && !nodes.iter().any(is_unavailable),
             "`service ps` lists running tasks on {:?}",
@@ -182,7 +220,7 @@ impl Operator<'_> {
     pub(super) fn wait_for_job(&mut self) -> Result<()> {
         let known = self.model.executions.len();
         let database = self.model.expected.service(DATABASE)?.clone();
-        if !self.model.expected.has_job || database.replicas == 0 || !self.model.must_run(&database, false) {
+        if !self.model.expected.has_job || database.replicas == 0 || !self.model.has_neighbours(&database) {
             return Ok(());
         }
         until("the scheduled job to run", RECOVERY_TIMEOUT, || {
@@ -212,8 +250,7 @@ impl Operator<'_> {
     /// Restores each listed backup of the writable folders that hold a version, which the stack's policy covers too.
     pub(super) fn check_version_backups(&mut self) -> Result<()> {
         let services = self.model.expected.services.clone();
-        for service in services.iter().filter(|it| it.bind == Bind::WritableFolder) {
-            let volume = format!("{STACK}_project_{}conf", service.name);
+        for volume in services.iter().filter_map(Service::version_volume) {
             for Backup { id, .. } in self.list_backups(&volume)? {
                 let description = format!("backup {id} of {volume}");
                 let found = self
@@ -311,7 +348,7 @@ impl Operator<'_> {
     }
 }
 
-fn node_index(name: &str) -> Result<usize> {
+pub(super) fn node_index(name: &str) -> Result<usize> {
     let index = NODES.iter().position(|node| *node == name);
     index.with_context(|| format!("unknown node {name:?}"))
 }

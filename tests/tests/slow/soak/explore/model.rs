@@ -29,6 +29,17 @@ pub(super) struct Model {
     pub(super) instances: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
+/// What a check may demand of a service.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Expectation {
+    /// All of its replicas serve.
+    Runs,
+    /// Its data or that of a neighbour is absent, so `shoal status` may report it instead.
+    RunsOrIsReported,
+    /// It lacks a neighbour, or an update is blocked.
+    Nothing,
+}
+
 /// The services and their instances before a fault.
 pub(super) struct Snapshot {
     project: Project,
@@ -100,15 +111,40 @@ impl Model {
         Ok(true)
     }
 
-    /// Returns whether all replicas of a service must run. `is_degraded` means that a node is off or drained.
-    pub(super) fn must_run(&self, service: &Service, is_degraded: bool) -> bool {
+    /// Returns what is expected of a service while the `absent` volumes are on nodes that are off or drained.
+    pub(super) fn expectation(&self, service: &Service, absent: &BTreeSet<String>) -> Expectation {
+        let has_absent_data = |service: &Service| {
+            let mut volumes = service.volume().into_iter().chain(service.version_volume());
+            volumes.any(|volume| absent.contains(&volume))
+        };
         let services = &self.expected.services;
-        if is_degraded {
-            let is_tied = service.near.is_some() || services.iter().any(|it| it.near == Some(service.name));
-            return !service.has_writable_mount() && !is_tied && !self.is_updating;
+        // An update that waits for absent data also holds back the services that follow it.
+        let is_update_blocked = self.is_updating && services.iter().any(has_absent_data);
+        if is_update_blocked || !self.has_neighbours(service) {
+            return Expectation::Nothing;
         }
-        let mut neighbours = services.iter().filter(|it| service.near == Some(it.name));
-        neighbours.all(|it| it.replicas > 0 && self.must_run(it, false))
+        let group = self.group_of(service);
+        let mut members = services.iter().filter(|other| self.group_of(other) == group);
+        if members.any(has_absent_data) {
+            return Expectation::RunsOrIsReported;
+        }
+        Expectation::Runs
+    }
+
+    /// Returns whether the services that a service must be near, directly or through others, all have replicas.
+    pub(super) fn has_neighbours(&self, service: &Service) -> bool {
+        self.neighbour_of(service)
+            .is_none_or(|neighbour| neighbour.replicas > 0 && self.has_neighbours(neighbour))
+    }
+
+    fn neighbour_of(&self, service: &Service) -> Option<&Service> {
+        self.expected.service(service.near?).ok()
+    }
+
+    /// Returns the last service in the chain of `near` rules. Services with the same one are placed together.
+    fn group_of(&self, service: &Service) -> &'static str {
+        self.neighbour_of(service)
+            .map_or(service.name, |neighbour| self.group_of(neighbour))
     }
 
     /// Returns whether `project` has another name for a deployed service.
@@ -245,8 +281,12 @@ pub(super) fn check_migration_order(page: &Page) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Model, Page, Project, Records, check_migration_order, check_single_writer};
-    use crate::soak::explore::project::Policy;
+    use super::{
+        Expectation,
+        Expectation::{Nothing, Runs, RunsOrIsReported},
+        Model, Page, Project, Records, check_migration_order, check_single_writer,
+    };
+    use crate::soak::explore::project::{Bind, Policy};
     use anyhow::Result;
     use shoal_tests::Dice;
 
@@ -307,14 +347,50 @@ mod tests {
         Ok(())
     }
 
+    /// Returns the expectations for `cache`, `db` and `web`.
+    fn expectations(model: &Model, absent: &[&str]) -> Vec<Expectation> {
+        let absent = absent.iter().map(|volume| (*volume).to_owned()).collect();
+        let services = model.expected.services.iter().take(3);
+        services
+            .map(|service| model.expectation(service, &absent))
+            .collect()
+    }
+
     #[test]
-    fn only_an_absent_node_or_neighbour_excuses_a_service() -> Result<()> {
+    fn only_its_own_absent_data_excuses_a_service() -> Result<()> {
+        let mut model = deployed()?;
+        model.expected.service_mut("web")?.bind = Bind::WritableFolder;
+        assert_eq!(expectations(&model, &["copy1"]), [Runs; 3]);
+        assert_eq!(expectations(&model, &["shop_db"]), [Runs, RunsOrIsReported, Runs]);
+        assert_eq!(
+            expectations(&model, &["shop_project_webconf"]),
+            [Runs, Runs, RunsOrIsReported]
+        );
+        Ok(())
+    }
+
+    #[test]
+    fn a_neighbour_excuses_a_service_only_without_its_data_or_replicas() -> Result<()> {
         let mut model = deployed()?;
         model.expected.service_mut("db")?.near = Some("cache");
-        let db = model.expected.service("db")?.clone();
-        assert!(model.must_run(&db, false) && !model.must_run(&db, true));
+        assert_eq!(expectations(&model, &[]), [Runs; 3]);
+        assert_eq!(
+            expectations(&model, &["shop_db"]),
+            [RunsOrIsReported, RunsOrIsReported, Runs]
+        );
+        model.expected.service_mut("web")?.near = Some("db");
+        assert_eq!(expectations(&model, &["shop_db"]), [RunsOrIsReported; 3]);
         model.expected.service_mut("cache")?.replicas = 0;
-        assert!(!model.must_run(&db, false));
+        assert_eq!(expectations(&model, &[]), [Runs, Nothing, Nothing]);
+        Ok(())
+    }
+
+    #[test]
+    fn an_unfinished_update_excuses_services_only_while_data_is_absent() -> Result<()> {
+        let mut model = deployed()?;
+        model.deploy(&release(3), 3, false)?;
+        assert_eq!(expectations(&model, &["copy1"]), [Runs; 3]);
+        assert_eq!(expectations(&model, &["shop_db"]), [Nothing; 3]);
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Carries out the steps with the CLI, and records in the model what each command has reported.
 
 use super::{
+    causes::Impairment,
     checks::RECOVERY_TIMEOUT,
     disruption::Disruption,
     model::Model,
@@ -460,7 +461,10 @@ impl<'a> Operator<'a> {
             role,
             &format!("node update --availability drain {flag} {}", NODES[node]),
         )?;
-        self.testbed.drained = outcome.has_succeeded.then_some(node);
+        if outcome.has_succeeded {
+            self.testbed.drained = Some(node);
+            self.testbed.impairments.begin(node, Impairment::Drained);
+        }
         if outcome.has_succeeded && moves_volumes {
             let running = self.model.expected.services.iter().filter(|it| it.replicas > 0);
             for volume in running.filter_map(Service::volume) {
@@ -478,15 +482,21 @@ impl<'a> Operator<'a> {
             let line = format!("node update --availability active {}", NODES[node]);
             let outcome = self.testbed.run(Role::Admin, &line)?;
             ensure!(outcome.has_succeeded, "{outcome}");
+            self.testbed.impairments.end(node, Impairment::Drained);
         }
         Ok(())
+    }
+
+    fn cut_power(&mut self, node: usize) -> Result<()> {
+        self.testbed.note(&format!("power off {}", NODES[node]));
+        self.testbed.impairments.begin(node, Impairment::Outage);
+        self.testbed.hosts[node].power_off()
     }
 
     /// Cuts the power of the nodes, and starts them again at once.
     fn reboot(&mut self, nodes: &[usize]) -> Result<Outcome> {
         for node in nodes {
-            self.testbed.note(&format!("power off {}", NODES[*node]));
-            self.testbed.hosts[*node].power_off()?;
+            self.cut_power(*node)?;
         }
         self.boot(nodes)?;
         Ok(Outcome::done())
@@ -499,8 +509,7 @@ impl<'a> Operator<'a> {
         if node == 0 && self.testbed.managers == 1 {
             return self.reboot(&[node]);
         }
-        self.testbed.note(&format!("power off {}", NODES[node]));
-        self.testbed.hosts[node].power_off()?;
+        self.cut_power(node)?;
         self.testbed.off = Some(node);
         self.wait_for_nodes()?;
         Ok(Outcome::done())
@@ -511,15 +520,15 @@ impl<'a> Operator<'a> {
         self.repair()?;
         let node = self.node_of(service)?;
         let (host, name) = (&self.testbed.hosts[node], NODES[node]);
-        let kind = match fault {
-            Fault::DataPath => "data-path-dead",
-            Fault::FullDisk => "disk-full",
-            Fault::FrozenDisk => "disk-frozen",
+        let (kind, impairment) = match fault {
+            Fault::DataPath => ("data-path-dead", Impairment::DeadDataPath),
+            Fault::FullDisk => ("disk-full", Impairment::Disk),
+            Fault::FrozenDisk => ("disk-frozen", Impairment::Disk),
         };
         let id = format!("node {name}: {kind}");
         self.testbed.note(&id);
         let alert = || self.testbed.webhook.wait(&id, true);
-        match fault {
+        let inject = || match fault {
             Fault::DataPath => host
                 .drop_udp()
                 .and_then(|()| alert())
@@ -529,7 +538,8 @@ impl<'a> Operator<'a> {
                 .and_then(|()| alert())
                 .and_then(|()| host.free_disk()),
             Fault::FrozenDisk => host.with_frozen_disk(alert),
-        }?;
+        };
+        self.testbed.impairments.during(&[node], impairment, inject)?;
         self.testbed.webhook.wait(&id, false)?;
         let recovery = self.recovery_times[node];
         self.recovery_times[node] = (recovery * 6).min(Duration::from_mins(30));
@@ -558,6 +568,7 @@ impl<'a> Operator<'a> {
         for node in nodes {
             self.testbed.note(&format!("power on {}", NODES[*node]));
             self.testbed.hosts[*node].spawn_daemon()?;
+            self.testbed.impairments.end(*node, Impairment::Outage);
         }
         self.wait_for_nodes()
     }

@@ -1,7 +1,8 @@
 //! Performs a step during a short fault, and checks that the tasks with data keep their containers and connections.
 
 use super::{
-    checks::RECOVERY_TIMEOUT,
+    causes::Impairment,
+    checks::{RECOVERY_TIMEOUT, node_index},
     disruption::{FaultKind, Moment, TimedFault},
     operator::{Operator, deploy_command},
     project::Service,
@@ -10,7 +11,7 @@ use super::{
     workload::{HeldConnection, STOP_MARKER},
 };
 use anyhow::{Context, Result, anyhow, ensure};
-use shoal_tests::{Host, Outage, leader, named, text, until, until_precise};
+use shoal_tests::{Host, Outage, leader, text, until, until_precise};
 use std::{
     path::Path,
     sync::mpsc::{self, TryRecvError},
@@ -79,7 +80,8 @@ impl Operator<'_> {
         match fault.kind {
             FaultKind::Node(outage) => {
                 testbed.note(&format!("{outage:?} on {}", NODES[node]));
-                outage.inject(&testbed.lan, &mut testbed.hosts[node], length, || ())?;
+                let inject = || outage.inject(&testbed.lan, &mut testbed.hosts[node], length, || ());
+                testbed.impairments.during(&[node], Impairment::Outage, inject)?;
             }
             FaultKind::Handover => hand_over(testbed, length)?,
         }
@@ -169,7 +171,9 @@ fn wait_for_moment(
 fn hand_over(testbed: &mut Testbed, length: Duration) -> Result<()> {
     let name = until("a leader", RECOVERY_TIMEOUT, || leader(&testbed.hosts[0]))?;
     testbed.note(&format!("handover by {name}"));
-    let (client, host) = (&testbed.client, named(&mut testbed.hosts, &name)?);
+    let node = node_index(&name)?;
+    let client = &testbed.client;
+    let host = &mut testbed.hosts[node];
     client.write_file("/srv/config", "content")?;
     let created = thread::scope(|scope| {
         let (stop, stopped) = mpsc::channel::<()>();
@@ -191,7 +195,8 @@ fn hand_over(testbed: &mut Testbed, length: Duration) -> Result<()> {
             .context("no config can be created")?;
         // The writes end once the daemon has exited.
         let mut stop = Some(stop);
-        Outage::DaemonStopped.inject(&testbed.lan, host, length, || stop = None)?;
+        let inject = || Outage::DaemonStopped.inject(&testbed.lan, host, length, || stop = None);
+        testbed.impairments.during(&[node], Impairment::Outage, inject)?;
         writer
             .join()
             .unwrap_or_else(|_| Err(anyhow!("the thread panicked")))?;

@@ -216,6 +216,11 @@ impl Service {
         })
     }
 
+    /// Returns the name of the volume with the service's version, if it mounts that folder writable.
+    pub(super) fn version_volume(&self) -> Option<String> {
+        (self.bind == Bind::WritableFolder).then(|| format!("{STACK}_project_{}conf", self.name))
+    }
+
     fn compose(&self, project: &Project) -> Value {
         let (name, host) = (self.name, format!("{}.{STACK}.test", self.compose_name()));
         let mut volumes = vec![

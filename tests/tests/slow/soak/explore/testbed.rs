@@ -1,6 +1,7 @@
 //! Three nodes, a backup store and a client machine with its own files, on which all commands run.
 
 use super::{
+    causes::{Impairments, Status},
     project::{Project, STACK},
     steps::Role,
 };
@@ -36,6 +37,7 @@ pub(super) struct Testbed {
     pub(super) off: Option<usize>,
     /// The index of the node that is drained.
     pub(super) drained: Option<usize>,
+    pub(super) impairments: Impairments,
     transcript: RefCell<Vec<String>>,
     started: Instant,
 }
@@ -137,13 +139,15 @@ impl Testbed {
             managers,
             off: None,
             drained: None,
+            impairments: Impairments::default(),
             transcript: RefCell::default(),
             started: Instant::now(),
         })
     }
 
-    pub(super) fn is_degraded(&self) -> bool {
-        self.off.or(self.drained).is_some()
+    /// Returns whether a node is off or drained.
+    pub(super) fn is_unavailable(&self, node: usize) -> bool {
+        [self.off, self.drained].contains(&Some(node))
     }
 
     /// Returns the indexes of the nodes that have power.
@@ -154,7 +158,7 @@ impl Testbed {
     /// Returns the first node after `node` that is powered and active.
     pub(super) fn active_after(&self, node: usize) -> usize {
         let mut others = (1..NODES.len()).map(|distance| (node + distance) % NODES.len());
-        let found = others.find(|other| ![self.off, self.drained].contains(&Some(*other)));
+        let found = others.find(|other| !self.is_unavailable(*other));
         found.unwrap_or(node)
     }
 
@@ -191,6 +195,10 @@ impl Testbed {
             .wait()?;
         ensure!(outcome.has_succeeded, "shoal {line}: {}", outcome.stderr);
         json_lines(&outcome.stdout)
+    }
+
+    pub(super) fn status(&self) -> Result<Status> {
+        Status::parse(&self.client.shoal_command(&Status::ARGS).output()?)
     }
 
     /// Replaces the root CA, and renews the context that has not followed the rotation.

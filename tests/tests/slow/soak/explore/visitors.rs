@@ -1,15 +1,17 @@
 //! Visitors who come through the floating address, and the faults that separate its holder from them or from a node.
 //!
-//! While a node could serve a route, its visitors may fail for `MAX_LAPSE`, unless `shoal status` names the cause.
+//! While a node could serve a route, its visitors may fail for `MAX_LAPSE`. The time in which `shoal status` shows a true
+//! cause does not count.
 
 use super::{
+    causes::{Impairment, Impairments, Status},
     operator::Operator,
     project::{DATABASE, STACK},
     steps::{Cut, Role},
     testbed::{FLOATING, NODES, Outcome, Testbed, address},
     workload::{Page, lock},
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use shoal_tests::{Netns, WAIT_TIMEOUT, text, until};
 use std::{
     process::Command,
@@ -38,11 +40,12 @@ pub(super) struct Visitor {
 struct Record {
     /// The service's current name.
     service: String,
-    /// The longest time for which the address has failed while a node has served the page, without and with a named cause.
-    longest_lapse: Duration,
+    lapse: Option<Lapse>,
+    /// The longest times of one lapse without and with a cause.
+    longest_unexplained: Duration,
     longest_explained: Duration,
-    /// The output of `shoal status` during the first long lapse that it did not explain.
-    unexplained: Option<String>,
+    /// The evidence of the first visit that broke the rule.
+    violation: Option<String>,
 }
 
 impl Visitor {
@@ -51,13 +54,19 @@ impl Visitor {
             service,
             ..Record::default()
         }));
-        let (net, shared) = (testbed.lan.net.try_clone()?, Arc::clone(&record));
-        let mut status = testbed.client.shoal_command(&["--context", "admin", "status"]);
+        let mut observer = Observer {
+            net: testbed.lan.net.try_clone()?,
+            status: testbed.client.shoal_command(&Status::ARGS),
+            impairments: testbed.impairments.clone(),
+            managers: testbed.managers,
+        };
+        let shared = Arc::clone(&record);
         let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
-            let mut lapse = None;
             while stopped.recv_timeout(VISIT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                visit(&net, &shared, &mut lapse, &mut status);
+                let service = lock(&shared).service.clone();
+                let visit = observer.visit(&service);
+                lock(&shared).add(visit);
             }
         });
         Ok(Self {
@@ -74,14 +83,10 @@ impl Visitor {
     /// Returns the longest lapses without and with a named cause, or an error if one has broken the rule.
     pub(super) fn check(&self) -> Result<(Duration, Duration)> {
         let record = lock(&self.record);
-        ensure!(
-            record.unexplained.is_none(),
-            "visitors of {} failed for {:.1?} while a node served it, and `shoal status` said: {}",
-            record.service,
-            record.longest_lapse,
-            record.unexplained.as_deref().unwrap_or_default()
-        );
-        Ok((record.longest_lapse, record.longest_explained))
+        if let Some(violation) = &record.violation {
+            bail!("visitors of {} {violation}", record.service);
+        }
+        Ok((record.longest_unexplained, record.longest_explained))
     }
 }
 
@@ -94,54 +99,89 @@ impl Drop for Visitor {
     }
 }
 
-/// A time in which the address fails while a node serves the page.
-struct Lapse {
+/// A visit at which the address has failed while a node has served the page.
+struct FailedVisit {
     start: Instant,
-    /// Whether `shoal status` has named a cause during it.
+    /// Whether `shoal status` has shown a true cause.
     is_explained: bool,
+    /// The serving nodes, the injected faults and the answer of `shoal status`.
+    evidence: String,
 }
 
-fn visit(net: &Netns, record: &Mutex<Record>, lapse: &mut Option<Lapse>, status: &mut Command) {
-    let (start, service) = (Instant::now(), lock(record).service.clone());
-    let serves = |address: &str| Page::fetch(net, address, &service).is_ok();
-    let serving = match serves(FLOATING) {
-        true => Vec::new(),
-        false => Vec::from_iter((0..NODES.len()).filter(|node| serves(&address(*node)))),
-    };
-    if serving.is_empty() {
-        *lapse = None;
-        return;
-    }
-    let lapse = lapse.get_or_insert(Lapse {
-        start,
-        is_explained: false,
-    });
-    let report = match status.output() {
-        Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
-        Err(error) => error.to_string(),
-    };
-    lapse.is_explained |= names_cause(&report, &service, &serving);
-    let (length, mut record) = (start - lapse.start, lock(record));
-    if lapse.is_explained {
-        record.longest_explained = record.longest_explained.max(length);
-        return;
-    }
-    record.longest_lapse = record.longest_lapse.max(length);
-    if length > MAX_LAPSE {
-        record.unexplained.get_or_insert(report);
+/// An unbroken series of failed visits. The verdict of each visit holds until the next one.
+struct Lapse {
+    last_visit: FailedVisit,
+    explained: Duration,
+    unexplained: Duration,
+}
+
+impl Record {
+    /// Adds a visit. `None` is one that has succeeded, or that no node could have served.
+    fn add(&mut self, visit: Option<FailedVisit>) {
+        let Some(visit) = visit else {
+            self.lapse = None;
+            return;
+        };
+        let Some(lapse) = &mut self.lapse else {
+            self.lapse = Some(Lapse {
+                last_visit: visit,
+                explained: Duration::ZERO,
+                unexplained: Duration::ZERO,
+            });
+            return;
+        };
+        let interval = visit.start - lapse.last_visit.start;
+        if lapse.last_visit.is_explained {
+            lapse.explained += interval;
+        } else {
+            lapse.unexplained += interval;
+        }
+        if lapse.unexplained > MAX_LAPSE && self.violation.is_none() {
+            self.violation = Some(format!(
+                "failed for {:.1?} without a true cause, and {:.1?} with one: {}",
+                lapse.unexplained, lapse.explained, lapse.last_visit.evidence
+            ));
+        }
+        lapse.last_visit = visit;
+        self.longest_explained = self.longest_explained.max(lapse.explained);
+        self.longest_unexplained = self.longest_unexplained.max(lapse.unexplained);
     }
 }
 
-/// Returns whether `shoal status` reports the address, that the managers cannot reach the service's node, that no
-/// manager could move the address, or that the `serving` nodes have dead data paths and so may not hold it.
-fn names_cause(report: &str, service: &str, serving: &[usize]) -> bool {
-    let is_lost = report.contains(&format!("service {STACK}_{service}: replicas-missing"))
-        && report.contains("node-down");
-    let is_isolated = |node: &usize| report.contains(&format!("node {}: data-path-dead", NODES[*node]));
-    is_lost
-        || serving.iter().all(is_isolated)
-        || report.contains(FLOATING)
-        || report.contains("no manager could be reached")
+/// The means by which a visitor's thread requests a page and judges a failure.
+struct Observer {
+    net: Netns,
+    status: Command,
+    impairments: Impairments,
+    managers: usize,
+}
+
+impl Observer {
+    fn visit(&mut self, service: &str) -> Option<FailedVisit> {
+        let start = Instant::now();
+        let truth = self.impairments.truth(self.managers);
+        let serves = |address: &str| Page::fetch(&self.net, address, service).is_ok();
+        if serves(FLOATING) {
+            return None;
+        }
+        let serving = Vec::from_iter((0..NODES.len()).filter(|node| serves(&address(*node))));
+        if serving.is_empty() {
+            return None;
+        }
+        let output = self.status.output().context("cannot start it");
+        let status = output.and_then(|output| Status::parse(&output));
+        let is_explained = status
+            .as_ref()
+            .is_ok_and(|status| status.explains_lapse(service, &serving, &truth));
+        let answer = status.map_or_else(|error| format!("{error:#}"), |status| status.describe());
+        Some(FailedVisit {
+            start,
+            is_explained,
+            evidence: format!(
+                "the nodes {serving:?} served the page, with {truth:?}; `shoal status`: {answer}"
+            ),
+        })
+    }
 }
 
 impl Operator<'_> {
@@ -169,13 +209,19 @@ impl Operator<'_> {
         match cut {
             Cut::PublicLink => {
                 testbed.note(&format!("the public link of {} is dead", NODES[holder]));
-                testbed.lan.with_dead_public_link(host, wait)
+                let cut = || testbed.lan.with_dead_public_link(host, wait);
+                testbed
+                    .impairments
+                    .during(&[holder], Impairment::CutFromGateway, cut)
             }
             Cut::Peer => {
                 let peer = Some(self.node_of(service)?).filter(|node| *node != holder);
                 let peer = peer.unwrap_or_else(|| testbed.active_after(holder));
                 testbed.note(&format!("{} is cut off from {}", NODES[holder], NODES[peer]));
-                testbed.lan.with_cut(host, &address(peer), wait)
+                let cut = || testbed.lan.with_cut(host, &address(peer), wait);
+                testbed
+                    .impairments
+                    .during(&[holder, peer], Impairment::CutFromPeer, cut)
             }
         }?;
         self.wait_for_nodes()?;
@@ -214,5 +260,51 @@ impl Operator<'_> {
             }
         }
         Ok(outcome)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, FailedVisit, Instant, Record};
+
+    /// Visits once a second, and returns whether that breaks the rule. Each pair is a number of visits, and whether
+    /// their failure is explained. `None` stands for success.
+    fn breaks_rule(periods: &[(usize, Option<bool>)]) -> bool {
+        let mut record = Record::default();
+        let mut start = Instant::now();
+        for (count, verdict) in periods {
+            for _ in 0..*count {
+                start += Duration::from_secs(1);
+                record.add(verdict.map(|is_explained| FailedVisit {
+                    start,
+                    is_explained,
+                    evidence: String::new(),
+                }));
+            }
+        }
+        record.violation.is_some()
+    }
+
+    #[test]
+    fn a_lapse_without_a_cause_may_last_fifteen_seconds() {
+        assert!(!breaks_rule(&[(16, Some(false))]));
+        assert!(breaks_rule(&[(17, Some(false))]));
+        assert!(!breaks_rule(&[(16, Some(false)), (1, None), (16, Some(false))]));
+    }
+
+    #[test]
+    fn a_cause_excuses_only_the_time_in_which_it_holds() {
+        assert!(!breaks_rule(&[
+            (10, Some(false)),
+            (100, Some(true)),
+            (5, Some(false))
+        ]));
+        assert!(breaks_rule(&[(1, Some(true)), (17, Some(false))]));
+        assert!(breaks_rule(&[
+            (10, Some(false)),
+            (1, Some(true)),
+            (10, Some(false))
+        ]));
+        assert!(breaks_rule(&[(17, Some(false)), (100, Some(true)), (1, None)]));
     }
 }
