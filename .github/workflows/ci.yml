@@ -25,7 +25,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Every change runs the first list. The slow checks run weekly and on request.
+        # Every change runs the first list. The slow checks run weekly and on request, with the day's seeds.
         target: >-
           ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request')
           && '["lint", "demo test", "test-hosts", "manual"]' || '["test-all", "test-release", "deny advisories", "fuzz"]') }}
@@ -34,7 +34,11 @@ jobs:
     container:
       image: rust:1.95-bookworm
       # The host tests create namespaces, cgroups and overlay mounts, which cannot be on the container's own overlay.
-      options: --privileged --cgroupns=host --init --volume /tmp --volume /var/tmp --volume /var/lib
+      # The runner's Docker, whose socket every container job has, mounts the projects of the comparison with Compose from /srv.
+      options: --privileged --cgroupns=host --init --volume /tmp --volume /var/tmp --volume /var/lib --volume /srv:/srv
+    env:
+      # `make test-all` compares new projects with Docker Compose on the runner's own Docker.
+      SHOAL_COMPOSE_PEER: env
     steps:
       - uses: actions/checkout@v4
         with:
@@ -49,3 +53,10 @@ jobs:
       # The runner's user owns the checkout, and the job runs as root.
       - run: git config --global --add safe.directory '*'
       - run: make --keep-going ${{ matrix.target }}
+      # A seed does not fix timing, so keep the commands and logs of the random operator's failed rounds.
+      - if: failure() && matrix.target == 'test-all'
+        uses: actions/upload-artifact@v4
+        with:
+          name: explore
+          path: target/explore
+          if-no-files-found: ignore

@@ -112,11 +112,15 @@ fn run_jobs(mut jobs: Vec<Job>, force: bool) -> Result<Vec<Outcome>> {
 fn run_job(job: Job, force: bool) -> Outcome {
     let (part, started) = (job.part.name, Instant::now());
     let result = records::run_unless_passed(&root(), part, &job.inputs, !force, || {
-        eprintln!("xtask: starting {part}");
+        match &job.seed {
+            Some(seed) => eprintln!("xtask: starting {part} with {seed}"),
+            None => eprintln!("xtask: starting {part}"),
+        }
         execute(job.part.work, job.commands)
     });
     let outcome = Outcome {
         part,
+        seed: job.seed,
         time: started.elapsed(),
         result,
     };

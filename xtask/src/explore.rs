@@ -1,6 +1,6 @@
 //! `cargo xtask explore`: runs a random operator on real hosts, and checks the result against a model.
 //!
-//! The `soak::explore` test in `shoal-tests` does the work and defines failure. This command only sets its seed, and its
+//! The `soak::explore` tests in `shoal-tests` do the work and define failure. This command only sets their seed, and their
 //! duration or script.
 
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
     command::{run as run_command, slow_tests},
 };
 use anyhow::Result;
-use clap::{Args, value_parser};
+use clap::Args;
 
 /// The module of the slow host tests that has the random operators.
 pub(crate) const EXPLORE_TESTS: &str = "soak::explore::";
@@ -18,8 +18,8 @@ pub(crate) struct ExploreArgs {
     /// Seed of the first round's cluster, project and steps. Each further round uses the next seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Minutes after which no further round starts
-    #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..))]
+    /// Minutes after which no further round starts. The first round always runs
+    #[arg(long, default_value_t = 10)]
     minutes: u64,
     /// Run one round with these steps, as a failure prints them
     #[arg(long, conflicts_with = "minutes")]
@@ -36,10 +36,12 @@ pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
     })?;
     let seconds = args.minutes.saturating_mul(60);
     let mut test = slow_tests();
-    let name = if args.refactoring {
-        "refactoring::"
-    } else {
+    let name = if args.script.is_some() {
         "a_random_operator"
+    } else if args.refactoring {
+        "random::rounds_of_refactoring"
+    } else {
+        "random::rounds_with_faults"
     };
     test.args([&format!("{EXPLORE_TESTS}{name}"), "--nocapture"])
         .env("SHOAL_EXPLORE_SEED", args.seed.to_string())

@@ -4,124 +4,187 @@
 //! A container records each of its starts, with the number of starts that its own files and its volumes have seen. That
 //! shows which containers were recreated, and which data they found.
 //!
-//! `SHOAL_BENCH_SWARM` reaches a disposable Docker host with the Compose plugin. `SHOAL_COMPOSE_SEED` is the first seed,
-//! and `SHOAL_COMPOSE_SEEDS` their number.
+//! Compose's answers come from a recording, or from the Docker host that `SHOAL_COMPOSE_PEER` reaches. For that host,
+//! `SHOAL_COMPOSE_SEED` is the first seed, and `SHOAL_COMPOSE_SEEDS` their number.
 
+mod answers;
 mod listed;
 mod project;
+mod recording;
 mod side;
 mod steps;
 
 use crate::soak::{faults::report, setting};
+use answers::Answer;
 use anyhow::{Context, Result, ensure};
-use project::Project;
 use shoal_tests::{Dice, Host, skip_without_peer};
-use side::{Engine, Side};
+use side::{Engine, PEER_VARIABLE, Peer, Side};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     env,
-    sync::atomic::{AtomicU64, Ordering},
+    ops::Range,
+    sync::atomic::{AtomicUsize, Ordering},
     thread,
 };
+use steps::Step;
 
-const STEPS: usize = 8;
+const RECORDED_SEEDS: Range<u64> = 1..41;
+
+/// The recorded seeds of `make test`. Choose them again if the generator changes: their commands should differ, and all
+/// of them must be compared.
+const QUICK_SEEDS: [u64; 3] = [1, 16, 30];
+
+/// The default number of seeds for a live peer.
+const NEW_SEEDS: u64 = 20;
 
 /// The number of seeds that run at a time. Compose spends much of its time waiting.
 const WORKERS: usize = 3;
 
 #[test]
-fn random_projects_behave_as_under_docker_compose() -> Result<()> {
-    let Ok(peer) = env::var("SHOAL_BENCH_SWARM") else {
-        return skip_without_peer("SHOAL_BENCH_SWARM");
+fn a_few_recorded_projects_behave_as_under_docker_compose() -> Result<()> {
+    let recorded = recording::read()?;
+    for (seed, end) in compare_all(&QUICK_SEEDS, &recorded)? {
+        ensure!(
+            end == End::Complete,
+            "seed {seed} was not compared to its end: {end:?}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn all_recorded_projects_behave_as_under_docker_compose() -> Result<()> {
+    let seeds = Vec::from_iter(RECORDED_SEEDS);
+    if env::var_os("SHOAL_BLESS").is_some() {
+        let peer = Peer::connect()?.with_context(|| format!("set {PEER_VARIABLE} to record"))?;
+        recording::write(&peer.versions()?, &ask_all(&peer, &seeds)?)?;
+    }
+    compare_all(&seeds, &recording::read()?).map(drop)
+}
+
+#[test]
+fn new_projects_behave_as_under_docker_compose() -> Result<()> {
+    let Some(peer) = Peer::connect()? else {
+        return skip_without_peer(PEER_VARIABLE);
     };
-    let first = setting("SHOAL_COMPOSE_SEED", 1)?;
-    let end = first + setting("SHOAL_COMPOSE_SEEDS", 20)?;
+    let first = setting("SHOAL_COMPOSE_SEED", RECORDED_SEEDS.end)?;
+    let seeds = Vec::from_iter(first..first + setting("SHOAL_COMPOSE_SEEDS", NEW_SEEDS)?);
+    ensure!(!seeds.is_empty(), "SHOAL_COMPOSE_SEEDS must be at least 1");
+    compare_all(&seeds, &ask_all(&peer, &seeds)?).map(drop)
+}
+
+/// How far a seed was compared.
+#[derive(Debug, PartialEq)]
+enum End {
+    Complete,
+    /// The two sides may differ for this reason after the command with this number.
+    Early(usize, &'static str),
+}
+
+fn ask_all(peer: &Peer, seeds: &[u64]) -> Result<BTreeMap<u64, Vec<Answer>>> {
+    for_each_seed(seeds, Engine::Docker(peer), answers::ask).context("Docker Compose gave no answers")
+}
+
+fn compare_all(seeds: &[u64], answers: &BTreeMap<u64, Vec<Answer>>) -> Result<BTreeMap<u64, End>> {
     let host = Host::with_cluster("laptop")?;
-    let engines = [Engine::Docker(&peer), Engine::Shoal(&host)];
-    engines.iter().try_for_each(Engine::import_image)?;
-    let next = AtomicU64::new(first);
+    let ends = for_each_seed(seeds, Engine::Shoal(&host), |seed, side| {
+        let answers = answers.get(&seed).context(recording::OUTDATED)?;
+        let mut transcript = String::new();
+        let end = compare(seed, answers, side, &mut transcript);
+        report(&match &end {
+            Ok(end) => format!("seed {seed}: {end:?}"),
+            Err(_) => format!("seed {seed} failed after these steps:\n{transcript}"),
+        });
+        end
+    })?;
+    host.finish()?;
+    Ok(ends)
+}
+
+/// Calls `run` for each seed in a project folder of its own, and fails with the errors of all seeds.
+fn for_each_seed<T: Send>(
+    seeds: &[u64],
+    engine: Engine<'_>,
+    run: impl Fn(u64, &Side<'_>) -> Result<T> + Sync,
+) -> Result<BTreeMap<u64, T>> {
+    engine.import_image()?;
+    let next = AtomicUsize::new(0);
     let work = || {
-        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        Vec::from_iter(
-            seeds
-                .take_while(|seed| *seed < end)
-                .filter(|seed| !passes(*seed, engines)),
-        )
+        let mut results = Vec::new();
+        while let Some(&seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let side = Side::new(engine, seed);
+            let result = run(seed, &side);
+            let removed = side.remove();
+            results.push((seed, result.and_then(|value| removed.map(|()| value))));
+        }
+        results
     };
-    let failed: Vec<u64> = thread::scope(|scope| {
+    let results: BTreeMap<u64, Result<T>> = thread::scope(|scope| {
         let workers = Vec::from_iter((0..WORKERS).map(|_| scope.spawn(work)));
         workers
             .into_iter()
             .flat_map(|worker| worker.join().unwrap())
             .collect()
     });
-    ensure!(failed.is_empty(), "these seeds show a difference: {failed:?}");
-    host.finish()
-}
-
-fn passes(seed: u64, engines: [Engine<'_>; 2]) -> bool {
-    let (sides, mut transcript) = (engines.map(|engine| Side::new(engine, seed)), String::new());
-    let result = compare(seed, &sides, &mut transcript);
-    let removed = sides.each_ref().map(Side::remove);
-    let result = result.and_then(|end| removed.into_iter().collect::<Result<()>>().map(|()| end));
-    match &result {
-        Ok(end) => report(&format!("seed {seed}: {end}")),
-        Err(error) => report(&format!("seed {seed} failed:\n{transcript}{error:#}\n")),
+    let mut values = BTreeMap::new();
+    let mut failed = Vec::new();
+    let mut errors = String::new();
+    for (seed, result) in results {
+        match result {
+            Ok(value) => drop(values.insert(seed, value)),
+            Err(error) => {
+                failed.push(seed);
+                errors += &format!("\nseed {seed}: {error:#}");
+            }
+        }
     }
-    result.is_ok()
+    ensure!(failed.is_empty(), "these seeds failed: {failed:?}{errors}");
+    Ok(values)
 }
 
-/// Runs the steps of a seed on both sides, and describes how far they were compared.
-fn compare(seed: u64, sides: &[Side<'_>; 2], transcript: &mut String) -> Result<String> {
-    let mut dice = Dice::new(seed);
-    let mut project = Project::generate(&mut dice);
-    let (mut written, mut volumes, mut has_had_replicas) = (String::new(), BTreeSet::new(), false);
-    for count in 1..=STEPS {
-        if count > 1 {
-            steps::edit(&mut dice, &mut project);
-        }
-        let files = project.script();
-        if files != written {
+/// Runs the steps of a seed through Shoal, and compares each with Compose's answer.
+fn compare(seed: u64, answers: &[Answer], side: &Side<'_>, transcript: &mut String) -> Result<End> {
+    let mut volumes = BTreeSet::new();
+    let mut has_had_replicas = false;
+    for (index, step) in steps::generate(seed).iter().enumerate() {
+        let number = index + 1;
+        let answer = answers.get(index).filter(|answer| answer.is_for(step));
+        let answer = answer.context(recording::OUTDATED)?;
+        let Step { command, project, .. } = step;
+        if step.files.is_some() {
             *transcript += &project.summary();
-            sides.iter().try_for_each(|side| side.run(&files).map(drop))?;
-            written = files;
         }
-        let command = steps::command(&mut dice, &project, count == 1);
         *transcript += &format!("$ {command}\n");
-        let [docker, shoal] = sides.each_ref().map(|side| side.attempt(&command));
-        let (docker, shoal) = (docker?, shoal?);
-        let outputs = || format!("Docker printed:\n{}Shoal printed:\n{}", docker.text, shoal.text);
-        if let Some(difference) = listed::in_outcomes(&command, &docker, &shoal) {
-            return Ok(format!("{difference} in command {count}"));
+        let docker = &answer.outcome;
+        let shoal = side.perform(step)?;
+        let outputs = format!("Docker printed:\n{}Shoal printed:\n{}", docker.text, shoal.text);
+        if let Some(difference) = listed::in_outcomes(command, docker, &shoal) {
+            return Ok(End::Early(number, difference));
         }
         ensure!(
             docker.code == shoal.code,
-            "exit code {} with Docker, and {} with Shoal\n{}",
+            "command {number}, `{command}`: exit code {} with Docker, and {} with Shoal\n{outputs}",
             docker.code,
-            shoal.code,
-            outputs()
+            shoal.code
         );
-        // Which of the other containers have started by then is a matter of timing, in Compose too.
-        if docker.code != 0 && project.has_failing_service() {
-            return Ok(format!("a dependency fails in command {count}"));
-        }
-        let [theirs, ours] = sides.each_ref().map(Side::observe);
-        let (theirs, ours) = (theirs.context("Docker")?, ours.context("Shoal")?);
-        let theirs = listed::without_unused_volumes(&theirs, &ours, &mut volumes);
-        if listed::may_renew_volumes(&command, &docker, has_had_replicas)
+        let Some(theirs) = &answer.state else {
+            return Ok(End::Early(number, "a dependency fails"));
+        };
+        let ours = side.observe()?;
+        let theirs = listed::without_unused_volumes(theirs, &ours, &mut volumes);
+        if listed::may_renew_volumes(command, docker, has_had_replicas)
             && listed::has_kept_volumes(&theirs, &ours)
         {
-            return Ok(format!("Shoal keeps anonymous volumes in command {count}"));
+            return Ok(End::Early(number, "Shoal keeps anonymous volumes"));
         }
         has_had_replicas |=
             command.ends_with("=2") || project.services.iter().any(|service| service.replicas > 1);
         ensure!(
             theirs == ours,
-            "Docker has:\n{theirs}Shoal has:\n{ours}{}",
-            outputs()
+            "command {number}, `{command}`: Docker has:\n{theirs}Shoal has:\n{ours}{outputs}"
         );
     }
-    Ok(format!("{STEPS} commands agree"))
+    Ok(End::Complete)
 }
 
 fn pick<T: Clone>(dice: &mut Dice, choices: &[T]) -> T {

@@ -1,5 +1,5 @@
 //! The host tests that take minutes each. `make test-all` runs them, except for `release`.
-//! `make test` runs `soak` and the tests of promises.
+//! `make test` runs the short tests of `soak` and `compose_peer`, and the tests of promises.
 
 mod applications;
 mod backup_faults;

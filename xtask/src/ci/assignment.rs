@@ -84,6 +84,7 @@ mod tests {
             ("regular::network::heal::works", "hosts-timed"),
             ("regular::network::ports::kept", PROMISES),
             ("regular::network::heal::kept", SLOW_PROMISES),
+            ("slow::soak::explore::random::works", "slow-explore"),
             ("slow::crash::kept", SLOW_PROMISES),
             ("slow::release::mirrors::kept", "mirror-failovers"),
         ] {

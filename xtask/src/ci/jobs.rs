@@ -24,6 +24,8 @@ use std::{
 };
 
 const FIXED_SEEDS: u64 = 40;
+
+/// The number of seeds that belong to one day. The simulator runs all of them, and host tests the first ones.
 const DAILY_SEEDS: u64 = 300;
 
 /// The simulator must find each planted bug within this many seeds. It finds most with the first seed.
@@ -37,6 +39,8 @@ pub(super) struct Job {
     pub(super) part: &'static Part,
     pub(super) commands: Vec<Command>,
     pub(super) inputs: Inputs,
+    /// The assignment of the variable with its first seed, which repeats the run.
+    pub(super) seed: Option<String>,
 }
 
 /// The results of the builds that several parts share.
@@ -53,7 +57,7 @@ impl Builds {
     pub(super) fn prepare(&mut self, part: &'static Part) -> Result<Job> {
         // xtask itself pins the versions of the tools.
         let mut programs = BTreeSet::from([root().join("target/debug/xtask")]);
-        let (commands, scope) = match part.work {
+        let (mut commands, scope) = match part.work {
             Work::Tidy => (tidy(), Scope::Everything),
             Work::Clippy => (clippy(), Scope::Code),
             Work::Unit(folders) => (self.unit(folders, &mut programs)?, Scope::DataOf(folders)),
@@ -69,8 +73,12 @@ impl Builds {
             Work::Make(args) => (vec![make(args)], Scope::Code),
         };
         ensure!(!commands.is_empty(), "the part {} has no tests", part.name);
+        let seed = part
+            .seed_variable
+            .map(|name| set_seed(&mut commands, name))
+            .transpose()?;
         let inputs = Inputs {
-            settings: settings(&commands),
+            settings: format!("{} {seed:?}", settings(&commands)),
             programs,
             scope,
         };
@@ -78,6 +86,7 @@ impl Builds {
             part,
             commands,
             inputs,
+            seed,
         })
     }
 
@@ -190,12 +199,28 @@ fn clippy() -> Vec<Command> {
     }))
 }
 
-fn simulation(seeds: Seeds) -> Result<Command> {
-    // Each day has seeds of its own, so the weekly run covers new ones. A failure prints its seed.
+/// Returns the first of today's seeds. Each day has seeds of its own, so the weekly run covers new ones.
+fn first_daily_seed() -> Result<u64> {
     let day = std::time::UNIX_EPOCH.elapsed()?.as_secs() / (24 * 3600);
+    Ok(day * DAILY_SEEDS)
+}
+
+/// Passes today's first seed in a variable, unless the caller has set it. Returns the assignment.
+fn set_seed(commands: &mut [Command], variable: &str) -> Result<String> {
+    let seed = match env::var(variable) {
+        Ok(seed) => seed,
+        Err(_) => first_daily_seed()?.to_string(),
+    };
+    for command in commands {
+        command.env(variable, &seed);
+    }
+    Ok(format!("{variable}={seed}"))
+}
+
+fn simulation(seeds: Seeds) -> Result<Command> {
     let (start, seeds, planted) = match seeds {
         Seeds::Fixed => (1, FIXED_SEEDS, false),
-        Seeds::Daily => (day * DAILY_SEEDS, DAILY_SEEDS, false),
+        Seeds::Daily => (first_daily_seed()?, DAILY_SEEDS, false),
         Seeds::PlantedBugs => (1, PLANTED_BUG_SEEDS, true),
     };
     sim::command(&sim::SimArgs {

@@ -16,6 +16,8 @@ pub(super) struct Target {
 pub(super) struct Part {
     pub(super) name: &'static str,
     pub(super) work: Work,
+    /// The variable from which its tests read their first seed, if they get new seeds each day.
+    pub(super) seed_variable: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +92,7 @@ pub(super) const TARGETS: &[Target] = {
             part("unit-tools", Unit(&["compose-examples", "tests", "xtask"])),
             part("simulation", Simulation(Seeds::Fixed)),
             part(PROMISES, Hosts(Basics, Crowded, &["regular::readme::", "regular::tutorial::"])),
-            part(SLOW_PROMISES, Hosts(Basics, PerCore, &["slow::soak::"])),
+            part(SLOW_PROMISES, Hosts(Basics, PerCore, &["slow::soak::", "slow::compose_peer::a_few"])),
         ]},
         Target { name: "test-hosts", packages: &[TEST_PACKAGES, CLIENT_PACKAGES], parts: &[
             part("hosts-cluster", Hosts(Clients, Crowded, &["regular::cluster::"])),
@@ -111,8 +113,10 @@ pub(super) const TARGETS: &[Target] = {
             part("slow-applications", Hosts(Applications, PerCore, &["slow::applications::"])),
             part("slow-backups", Hosts(Clients, PerCore, &["slow::backup_faults::"])),
             part("slow-clients", Hosts(Applications, PerCore, &["slow::clients::", "regular::routes::browser_and_grpc::"])),
-            part("slow-compose", Hosts(Basics, Alone, &["slow::compose_peer::"])),
+            part("slow-compose", Hosts(Clients, Alone, &["slow::compose_peer::"])),
+            seeded_part("slow-compose-live", "SHOAL_COMPOSE_SEED", Hosts(Clients, Alone, &["slow::compose_peer::new_projects"])),
             part("slow-crashes", Hosts(Clients, PerCore, &["slow::crash::"])),
+            seeded_part("slow-explore", "SHOAL_EXPLORE_SEED", Hosts(Basics, PerCore, &["slow::soak::explore::random::"])),
             part("slow-firewalls", Hosts(Clients, PerCore, &["regular::cluster::encrypted::overlay::firewalls::"])),
             part("slow-plugins", Hosts(Clients, PerCore, &["slow::plugin_faults::"])),
             part("slow-refactoring", Hosts(Basics, PerCore, &["slow::soak::explore::refactoring::"])),
@@ -144,7 +148,19 @@ pub(super) const TARGETS: &[Target] = {
 };
 
 const fn part(name: &'static str, work: Work) -> Part {
-    Part { name, work }
+    Part {
+        name,
+        work,
+        seed_variable: None,
+    }
+}
+
+const fn seeded_part(name: &'static str, variable: &'static str, work: Work) -> Part {
+    Part {
+        name,
+        work,
+        seed_variable: Some(variable),
+    }
 }
 
 /// Returns every part with its target.
@@ -189,6 +205,9 @@ fn describe(part: &Part) -> String {
         Work::Simulation(Seeds::PlantedBugs) => "the simulator, which must find each planted bug".to_owned(),
         Work::Hosts(_, _, prefixes) if [PROMISES, SLOW_PROMISES].contains(&part.name) => {
             format!("{}* and tests of docs/promises.md", prefixes.join("*, "))
+        }
+        Work::Hosts(_, _, prefixes) if part.seed_variable.is_some() => {
+            format!("{}*, with the day's seeds", prefixes.join("*, "))
         }
         Work::Hosts(_, _, prefixes) => format!("{}*", prefixes.join("*, ")),
         Work::Make(args) => format!("make {args}"),

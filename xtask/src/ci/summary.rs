@@ -15,6 +15,8 @@ pub(super) struct Summary {
 
 pub(super) struct Outcome {
     pub(super) part: &'static str,
+    /// The assignment of the variable with the part's first seed.
+    pub(super) seed: Option<String>,
     pub(super) time: Duration,
     pub(super) result: Result<Pass>,
 }
@@ -47,7 +49,11 @@ impl fmt::Display for Summary {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}  {}: ", minutes(self.time), self.part)?;
+        write!(out, "{}  {}", minutes(self.time), self.part)?;
+        if let Some(seed) = &self.seed {
+            write!(out, " with {seed}")?;
+        }
+        out.write_str(": ")?;
         match &self.result {
             Ok(pass) => {
                 writeln!(
@@ -80,6 +86,7 @@ mod tests {
     fn the_table_has_each_step_and_the_total_and_the_errors_follow_it() {
         let outcome = |part, seconds, result| Outcome {
             part,
+            seed: None,
             time: Duration::from_secs(seconds),
             result,
         };
@@ -96,12 +103,13 @@ mod tests {
         summary
             .outcomes
             .push(outcome("two", 59, Err(anyhow::anyhow!("a leak"))));
+        summary.outcomes[1].seed = Some("SEED=7".to_owned());
         assert!(summary.result().unwrap_err().to_string().ends_with("ci two`"));
         let expected = [
             " 10:05  building and fetching",
             "  0:00  one: unchanged since it passed",
             "        SKIPPED: s3",
-            "  0:59  two: FAILED: a leak",
+            "  0:59  two with SEED=7: FAILED: a leak",
             " 11:04  total",
             "",
             "FAILED two: the part",

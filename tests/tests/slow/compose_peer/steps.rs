@@ -3,8 +3,38 @@
 use super::{pick, project::Project};
 use shoal_tests::Dice;
 
+const STEPS: usize = 8;
+
+/// A command, and the project in which it runs.
+pub(super) struct Step {
+    pub(super) project: Project,
+    /// The shell commands that write the project, if it has changed.
+    pub(super) files: Option<String>,
+    pub(super) command: String,
+}
+
+pub(super) fn generate(seed: u64) -> Vec<Step> {
+    let mut dice = Dice::new(seed);
+    let mut project = Project::generate(&mut dice);
+    let mut written = String::new();
+    let mut steps = Vec::new();
+    for index in 0..STEPS {
+        if index > 0 {
+            edit(&mut dice, &mut project);
+        }
+        let files = project.script();
+        steps.push(Step {
+            project: project.clone(),
+            files: (files != written).then(|| files.clone()),
+            command: command(&mut dice, &project, index == 0),
+        });
+        written = files;
+    }
+    steps
+}
+
 /// Changes the project in about half of all calls.
-pub(super) fn edit(dice: &mut Dice, project: &mut Project) {
+fn edit(dice: &mut Dice, project: &mut Project) {
     let (count, index) = (project.services.len(), dice.roll(project.services.len()));
     let service = &mut project.services[index];
     match dice.roll(16) {
@@ -20,7 +50,7 @@ pub(super) fn edit(dice: &mut Dice, project: &mut Project) {
 }
 
 /// Returns a shell command, in which `compose` stands for the tool.
-pub(super) fn command(dice: &mut Dice, project: &Project, is_first: bool) -> String {
+fn command(dice: &mut Dice, project: &Project, is_first: bool) -> String {
     let service = pick(dice, &project.services);
     let name = service.name;
     let some = pick(dice, &[name, ""]);

@@ -1,8 +1,7 @@
 //! A random operator works on a generated compose project with the real CLI, while a model checks the result from outside.
 //!
-//! A round takes its cluster, project and steps from one seed. `cargo xtask explore` sets `SHOAL_EXPLORE_SEED`, and
-//! `SHOAL_EXPLORE_SECONDS` for rounds with consecutive seeds or `SHOAL_EXPLORE_SCRIPT` for one round with the given steps.
-//! Without them, the test runs `FIXED_ROUNDS`.
+//! A round takes its cluster, project and steps from one seed. The test here runs `FIXED_ROUNDS`, or the steps in
+//! `SHOAL_EXPLORE_SCRIPT` with the project of `SHOAL_EXPLORE_SEED`. The tests in `random` generate their steps.
 
 mod causes;
 mod checks;
@@ -12,6 +11,7 @@ mod operator;
 mod outages;
 mod project;
 mod quotas;
+mod random;
 mod records;
 mod refactoring;
 mod steps;
@@ -20,14 +20,11 @@ mod visitors;
 mod workload;
 
 use super::{faults::report, save_artifacts, setting, wait_for_agreement};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use operator::Operator;
 use project::Project;
 use shoal_tests::Dice;
-use std::{
-    env,
-    time::{Duration, Instant},
-};
+use std::{env, time::Instant};
 use steps::Step;
 use testbed::Testbed;
 
@@ -47,25 +44,11 @@ const STEPS: usize = 20;
 
 #[test]
 fn a_random_operator_loses_no_record_and_gets_the_reported_version() -> Result<()> {
-    let first = setting("SHOAL_EXPLORE_SEED", 1)?;
     if let Ok(script) = env::var("SHOAL_EXPLORE_SCRIPT") {
-        return Round::scripted(first, &script)?.run();
+        return Round::scripted(setting("SHOAL_EXPLORE_SEED", 1)?, &script)?.run();
     }
-    let duration = Duration::from_secs(setting("SHOAL_EXPLORE_SECONDS", 0)?);
-    if duration.is_zero() {
-        let mut rounds = FIXED_ROUNDS.into_iter();
-        return rounds.try_for_each(|(seed, script)| Round::scripted(seed, script)?.run());
-    }
-    let started = Instant::now();
-    let mut failures = Vec::new();
-    for seed in (first..).take_while(|_| started.elapsed() < duration) {
-        if let Err(error) = Round::generate(seed, STEPS).run() {
-            report(&format!("{error:?}"));
-            failures.push(error.to_string());
-        }
-    }
-    ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    Ok(())
+    let mut rounds = FIXED_ROUNDS.into_iter();
+    rounds.try_for_each(|(seed, script)| Round::scripted(seed, script)?.run())
 }
 
 /// Everything that a seed decides. None of it depends on the cluster's behaviour.
@@ -109,7 +92,7 @@ impl Round {
             let dir = save_artifacts(&format!("explore/{seed}"), &testbed.hosts, &testbed.transcript())?;
             return Err(error.context(format!(
                 "seed {seed} failed; the commands and the daemons' logs are in {}. To repeat it:\n\
-                 cargo xtask explore --seed {seed} --script '{}'",
+                 cargo xtask explore --seed {seed} --script '{}'\n",
                 dir.display(),
                 steps::format(&self.steps[..begun])
             )));

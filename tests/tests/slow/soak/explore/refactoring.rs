@@ -9,17 +9,14 @@ mod layout;
 
 use super::{
     checks::RECOVERY_TIMEOUT,
-    pick, report, save_artifacts, setting,
+    pick, report, save_artifacts,
     steps::Role,
     testbed::{NODES, Outcome, PROJECT, RunningCommand, Testbed},
 };
 use anyhow::{Context, Result, ensure};
 use layout::{Edit, Layout};
 use shoal_tests::{Dice, until};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::{Duration, Instant},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 const STEPS: usize = 10;
 
@@ -61,25 +58,27 @@ struct Refactorer<'a> {
 
 #[test]
 fn a_refactored_project_keeps_its_data_or_reports_the_loss() -> Result<()> {
-    let (first, started) = (setting("SHOAL_EXPLORE_SEED", 1)?, Instant::now());
-    let duration = Duration::from_secs(setting("SHOAL_EXPLORE_SECONDS", 0)?);
-    for seed in (first..).take_while(|seed| *seed == first || started.elapsed() < duration) {
-        let testbed = Testbed::start(1, false)?;
-        if let Err(error) = run_round(&testbed, seed) {
-            testbed.record_state();
-            let dir = save_artifacts(
-                &format!("explore/refactoring-{seed}"),
-                &testbed.hosts,
-                &testbed.transcript(),
-            )?;
-            return Err(error.context(format!(
-                "the commands and the daemons' logs are in {}. To repeat it:\ncargo xtask explore --refactoring --seed {seed}",
-                dir.display()
-            )));
-        }
-        testbed.finish()?;
+    run_seed(1)
+}
+
+pub(super) fn run_seed(seed: u64) -> Result<()> {
+    let testbed = Testbed::start(1, false).with_context(|| format!("seed {seed}: no cluster"))?;
+    if let Err(error) = run_round(&testbed, seed) {
+        testbed.record_state();
+        let dir = save_artifacts(
+            &format!("explore/refactoring-{seed}"),
+            &testbed.hosts,
+            &testbed.transcript(),
+        )?;
+        return Err(error.context(format!(
+            "seed {seed} failed; the commands and the daemons' logs are in {}. To repeat it:\n\
+             cargo xtask explore --refactoring --seed {seed} --minutes 0\n",
+            dir.display()
+        )));
     }
-    Ok(())
+    testbed
+        .finish()
+        .with_context(|| format!("seed {seed}: no clean shutdown"))
 }
 
 fn run_round(testbed: &Testbed, seed: u64) -> Result<()> {
