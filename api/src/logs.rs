@@ -51,12 +51,9 @@ where
                 Ok(response) => {
                     if let Some(Response::Lines(lines)) =
                         response.as_ref().and_then(|it| it.response.as_ref())
+                        && let Some(cursor) = lines.cursor
                     {
-                        match lines.cursor {
-                            Some(cursor) => drop(self.request.cursors.insert(lines.task.clone(), cursor)),
-                            // Older managers send no cursor.
-                            None => self.can_resume = false,
-                        }
+                        self.request.cursors.insert(lines.task.clone(), cursor);
                     }
                     return Ok(response);
                 }

@@ -139,7 +139,7 @@ pub(crate) fn node_summary(summary: v1::NodeSummary) -> Result<view::node::Summa
         v1::ManagerReachability::Unreachable => Reachability::Unreachable,
         v1::ManagerReachability::Unknown => Reachability::Unknown,
         v1::ManagerReachability::Reachable if !summary.voter => Reachability::Joining,
-        // Older releases had a single manager and leave this unspecified.
+        // It is unspecified for a worker.
         v1::ManagerReachability::Reachable | v1::ManagerReachability::Unspecified => Reachability::Reachable,
     };
     let proto = summary

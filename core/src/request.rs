@@ -24,6 +24,7 @@ mod lifecycle;
 pub mod limits;
 mod maintenance;
 mod manager;
+mod migration;
 mod mirror;
 mod network;
 mod node;
@@ -69,12 +70,13 @@ pub use alert::AlertChange;
 pub use automation::{AutomationChange, JobAction};
 pub use backup_store::StoreChange;
 pub(crate) use cluster::new_unlock_key;
-pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
+pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX};
 pub use cluster_backup::{BackupReport, on_hold};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use floating::AddressChange;
 pub use hook::HookRun;
 pub use lifecycle::ServiceChange;
+pub use migration::{migrate, stored_end_reason};
 pub use mirror::{MirrorChange, MirrorSync};
 pub use pause::UpdateTarget;
 pub use response::{Response, StackAction, StackChange, StackNetworkChange, StackSettingChange};
@@ -281,7 +283,7 @@ pub enum Request {
         sizes: std::collections::BTreeMap<String, u64>,
         probes: Probes,
     },
-    /// A request that is refused if its review has findings that the gate does not admit. It must be the outermost one.
+    /// A request that is refused if the gate does not admit its effects. It must be the outermost one.
     Gated {
         gate: Gate,
         request: Box<Request>,
@@ -307,6 +309,9 @@ pub enum Request {
         to: ClusterKind,
     },
 }
+
+/// The start of the subject of a deploy's change to a mirror.
+pub const MIRROR_SUBJECT: &str = "mirror of volume ";
 
 /// The target of `Request::ConvertCluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -400,10 +405,12 @@ pub fn plan(
     let (version, after) = (tx.version, tx.view.clone());
     let changes = tx.finish();
     format::check(&changes, version)?;
+    if let Some(known) = gate.client_format {
+        format::check_client(view, &changes, known)?;
+    }
     privileges::check(view, &changes)?;
     replicas::check(view, &changes)?;
     route_conflicts::check(view, &after, &changes)?;
-    crate::plan::upgrade::check_limits(view, &changes)?;
     hook::check_references(view, &after)?;
     user_namespaces::check_sharing(view, &after, &changes)?;
     affinity_conflicts::check(view, &after, &changes)?;

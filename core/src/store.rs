@@ -27,8 +27,7 @@ mod view;
 
 pub use digest::DIGEST_VERSION;
 pub use entry::{
-    ApplyOutcome, DigestCheck, DropReason, ENTRY_VERSION, Entry, Event, EventKind, OLDEST_VERSION,
-    RequestOutcome,
+    ApplyOutcome, DigestCheck, DropReason, ENTRY_VERSION, Entry, Event, EventKind, RequestOutcome,
 };
 pub use export::{ImportError, StoreExport};
 pub use numbers::AddressHolder;

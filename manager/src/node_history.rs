@@ -28,7 +28,6 @@ pub(crate) async fn ask(
         .await
         {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err("its release keeps no history"),
             Ok(Err(_)) | Err(_) => Err("it does not respond"),
         };
         (node, response)

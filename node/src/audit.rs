@@ -70,7 +70,7 @@ async fn send_batch(
     }
 }
 
-/// Returns false if another attempt can succeed. A node outside a cluster has no log, and an older manager takes no records.
+/// Returns false if another attempt can succeed. A node outside a cluster has no log.
 async fn send(link: &watch::Receiver<Option<ManagerLink>>, records: Vec<AuditRecord>) -> bool {
     let Some(link) = link.borrow().clone() else {
         return true;
@@ -84,7 +84,5 @@ async fn send(link: &watch::Receiver<Option<ManagerLink>>, records: Vec<AuditRec
             warnings: Vec::new(),
         })
         .await;
-    result
-        .err()
-        .is_none_or(|it| matches!(it.code(), Code::Unimplemented | Code::PermissionDenied))
+    result.err().is_none_or(|it| it.code() == Code::PermissionDenied)
 }

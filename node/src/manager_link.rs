@@ -78,12 +78,9 @@ impl ManagerLink {
         let open = async { self.connect(&address, is_shared).await.map(SharedChannel::new) };
         let response = SharedChannel::send(cached, open, request).await;
         let response = response.map_err(|(SendError::Connect(reason) | SendError::Broken(reason))| reason)?;
-        // Only the access guard answers with this code: the manager is of an older release, or this node was
-        // removed.
+        // Only the access guard answers with this code: this node was removed.
         match Status::from_header_map(response.headers()).map(|status| error_details(&status)) {
-            Some(details) if details.code() == ErrorCode::Forbidden => {
-                Err(format!("{} (are all managers upgraded?)", details.message))
-            }
+            Some(details) if details.code() == ErrorCode::Forbidden => Err(details.message),
             Some(_) | None => Ok(response),
         }
     }

@@ -1,7 +1,8 @@
 //! `cargo xtask tidy`: checks the project's conventions that no lint covers.
 //!
 //! These are file sizes, module headers, the direction and features of dependencies, the programs that the network may
-//! run, and the paths in documents. Each module returns findings with a location and a message.
+//! run, the oldest format that code may depend on, and the paths in documents.
+//! Each module returns findings with a location and a message.
 
 use crate::{command::root, tree};
 use anyhow::{Context, Result, bail};
@@ -12,6 +13,7 @@ mod documents;
 mod edges;
 mod features;
 mod files;
+mod gates;
 mod programs;
 
 /// A violation of a rule.
@@ -26,6 +28,7 @@ pub(crate) fn run() -> Result<()> {
     let sources = sources()?;
     let mut findings = files::check(&sources);
     findings.extend(programs::check(&sources));
+    findings.extend(gates::check(&sources)?);
     let metadata = MetadataCommand::new().exec().context("cargo metadata")?;
     findings.extend(edges::check(&metadata)?);
     findings.extend(features::check(&metadata)?);

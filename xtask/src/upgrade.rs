@@ -17,7 +17,7 @@ use std::{fs, path::PathBuf, process::Command};
 use workload::Totals;
 
 /// The commit of the last release.
-const RELEASE: &str = "89141edc";
+const RELEASE: &str = "09f53d4a";
 
 #[derive(Args)]
 pub(crate) struct UpgradeArgs {

@@ -125,6 +125,7 @@ impl TryFrom<v1::ReviewGate> for Gate {
                 .into_iter()
                 .map(|finding| (finding.code, finding.subject))
                 .collect(),
+            client_format: None,
         })
     }
 }

@@ -219,7 +219,7 @@ impl ServiceProgress {
         let is_unhealthy = |task: &Task| {
             task.revision == service.revision
                 && task.is_wanted()
-                && task.status.reason() == Some(TaskReason::CheckFailing)
+                && task.status.reason == Some(TaskReason::CheckFailing)
         };
         if let Some((slot, _)) = self
             .newest_tasks()

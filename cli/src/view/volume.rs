@@ -37,7 +37,7 @@ pub(crate) fn listing(volumes: &[Volume]) -> Listing {
     for volume in volumes {
         listing.push(vec![
             volume.name.as_str().into(),
-            driver(volume).into(),
+            volume.driver.clone().into(),
             volume.name.as_str().into(),
             volume.path.as_str().into(),
             scope(volume).into(),
@@ -54,15 +54,6 @@ pub(crate) fn listing(volumes: &[Volume]) -> Listing {
     listing
 }
 
-/// Returns the driver's name. Older daemons send none, since they only have `local`.
-pub(crate) fn driver(volume: &Volume) -> &str {
-    if volume.driver.is_empty() {
-        "local"
-    } else {
-        &volume.driver
-    }
-}
-
 fn scope(volume: &Volume) -> &'static str {
     if volume.global { "global" } else { "local" }
 }
@@ -71,7 +62,7 @@ fn scope(volume: &Volume) -> &'static str {
 pub(crate) fn json(volume: &Volume) -> Value {
     json!({
         "CreatedAt": rfc3339(WallTime(volume.created_at)),
-        "Driver": driver(volume),
+        "Driver": volume.driver,
         "Labels": volume.labels,
         "Mountpoint": volume.path,
         "Name": volume.name,

@@ -31,7 +31,7 @@ use crate::{
         templates,
     },
     plan::{draft::Draft, orchestrator::tasks::slot_tasks},
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -132,7 +132,7 @@ pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &S
     };
     let view = draft.view();
     let has_names = raw_names(&service.spec.task.container).next().is_some();
-    if !has_names || number > MAX_TRACKED_REPLICAS || view.version() < format::VOLUME_NODES {
+    if !has_names || number > MAX_TRACKED_REPLICAS {
         return;
     }
     let tasks = slot_tasks(view, service, slot);

@@ -190,11 +190,6 @@ impl Constraint {
         });
         equal == self.equal
     }
-
-    /// Returns whether the operator is `==` or `!=`.
-    pub(crate) fn is_comparison(&self) -> bool {
-        matches!(self.operand, Operand::Value(_))
-    }
 }
 
 impl fmt::Display for Constraint {

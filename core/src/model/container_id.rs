@@ -86,19 +86,9 @@ pub fn short_container_id(id: &str) -> &str {
     id.get(..SHORT_LEN).unwrap_or(id)
 }
 
-/// Generates a service id for a standalone container, such that the container id has the given format and its
-/// short form contains a letter.
-pub(crate) fn mint_standalone(ids: &mut IdGen, format: ContainerIdFormat) -> ServiceId {
-    // Retry until the short id is not all digits. Three in four legacy ids pass, and all current ones.
-    loop {
-        let service = match format {
-            ContainerIdFormat::Legacy => ServiceId::mint(ids),
-            ContainerIdFormat::Current => ServiceId::mint_with_suffix(ids, CURRENT_FORMAT_SUFFIX),
-        };
-        if !is_numeric(&container_id(&service)) {
-            return service;
-        }
-    }
+/// Generates a service id for a standalone container, such that the container id has the current format.
+pub(crate) fn mint_standalone(ids: &mut IdGen) -> ServiceId {
+    ServiceId::mint_with_suffix(ids, CURRENT_FORMAT_SUFFIX)
 }
 
 /// Returns whether the short id has only digits. libc parses such a host name as an IPv4 address.
@@ -208,8 +198,8 @@ mod tests {
             let restarted = task_container_id(&task, 1, Current);
             assert_eq!(short_container_id(&id), short_container_id(&restarted));
             seen.extend(id.char_indices());
-            let standalone = [Legacy, Current].map(|format| container_id(&mint_standalone(&mut ids, format)));
-            assert!(!is_numeric(&id) && !standalone.iter().any(|id| is_numeric(id)));
+            let standalone = container_id(&mint_standalone(&mut ids));
+            assert!(!is_numeric(&id) && !is_numeric(&standalone));
         }
         assert_eq!(seen.len(), 64 * 16);
     }
@@ -224,7 +214,11 @@ mod tests {
                 prop_assert_eq!(task_of_container(&id), Some((task, attempt, format)));
                 prop_assert_eq!(service_of_container(&id), None);
 
-                let service = mint_standalone(&mut IdGen::from_number(seed), format);
+                let mut ids = IdGen::from_number(seed);
+                let service = match format {
+                    Legacy => ServiceId::mint(&mut ids),
+                    Current => mint_standalone(&mut ids),
+                };
                 let id = container_id(&service);
                 prop_assert_eq!(id.len(), 64);
                 prop_assert_eq!(service_of_container(&id), Some(service));

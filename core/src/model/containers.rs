@@ -59,7 +59,7 @@ pub fn state(view: &StoreView, service: &Service) -> ContainerState {
     ContainerState {
         phase: last.map_or(ContainerPhase::Created, |task| phase(view, service, task)),
         exit_code: status.and_then(|status| status.exit_code),
-        out_of_memory: status.and_then(TaskStatus::reason) == Some(TaskReason::OutOfMemory),
+        out_of_memory: status.and_then(|status| status.reason) == Some(TaskReason::OutOfMemory),
         error: error.or_else(|| status.and_then(|status| status.error.clone())),
         started: run.map(|task| started_at(&task.status)),
         finished: status.filter(|status| status.has_run()).map(|status| status.wall),

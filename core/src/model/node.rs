@@ -148,8 +148,7 @@ pub struct NodeDescription {
     pub encryption: Option<NodeEncryption>,
     /// Faulty data paths to other nodes, by node address.
     pub paths: BTreeMap<IpAddr, PathFault>,
-    /// The newest Raft entry format version whose task specs the worker supports. Workers of version 10 and
-    /// older report 0.
+    /// The newest entry format whose task specs the worker supports.
     pub model_version: u32,
     /// The state of the bind sources that service tasks use.
     pub host_paths: BTreeMap<String, HostPath>,
@@ -214,7 +213,6 @@ pub struct NodeProblem {
     pub what: String,
     /// The command or setting that would fix it.
     pub remedy: String,
-    /// Read it with [`Self::kind`], since older nodes and entry formats omit it.
     #[serde(default)]
     pub kind: Option<NodeProblemKind>,
 }
@@ -291,8 +289,7 @@ pub struct ManagerStatus {
     pub raft_id: u64,
     /// `host:port` of its manager listener.
     pub address: String,
-    /// The newest Raft entry format version that the manager can read (`ENTRY_VERSION`). 0 means unreported,
-    /// which implies version 2.
+    /// The newest entry format that the manager can read (`ENTRY_VERSION`), or 0 if it has not reported one.
     pub entry_version: u32,
 }
 

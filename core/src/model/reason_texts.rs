@@ -3,10 +3,7 @@
 //! Releases before entry format 19 match these texts, so every release still writes them, and none may change. No other
 //! module may decide anything by a message.
 
-use super::{
-    NodeProblem, NodeProblemKind, PublishedPort, TaskReason, TaskState, TaskStatus, UpdateStatus, Wait,
-    WaitCause,
-};
+use super::{NodeProblem, NodeProblemKind, PublishedPort, UpdateStatus};
 use std::net::SocketAddr;
 
 /// The prefix of the error of a task that failed its health check, and the message of such a standalone container.
@@ -45,12 +42,6 @@ pub(crate) const SCALED_TO_ZERO: &str = "; that service is scaled to zero";
 /// The prefix of a node's problem with a published port.
 pub(super) const UNPUBLISHED_PORT: &str = "a port is not published on this node: ";
 
-/// The prefix of a node's report that a peer is far away.
-const DISTANT_PEER: &str = "the round-trip time to ";
-
-/// The prefix of a node's report that its host has turned IPv6 off.
-const NO_IPV6: &str = "the host has no IPv6";
-
 /// The part of a node's report about a blocked path that admits that the peer may be dead.
 pub(crate) const PEER_MAY_BE_DEAD: &str = "unless it has just failed";
 
@@ -73,9 +64,6 @@ pub const MISSING_CONTROLLERS: [(&str, NodeProblemKind, &str); 3] = [
     ),
 ];
 
-/// The prefix of the subject of a deploy's change to a mirror.
-pub const MIRROR_SUBJECT: &str = "mirror of volume ";
-
 /// Separates the message of an update from the reason why it cannot finish.
 const BLOCKED_SEPARATOR: &str = "; cannot finish: ";
 
@@ -94,58 +82,7 @@ pub(crate) fn unreachable_service(report: &str) -> Option<&str> {
     report.strip_prefix("a task of ")?.split(' ').next()
 }
 
-/// Returns the reason that the texts of a task's status imply.
-pub fn task_reason(state: TaskState, message: &str, error: Option<&str>) -> Option<TaskReason> {
-    let has_error = |prefix: &str| error.is_some_and(|error| error.starts_with(prefix));
-    match message {
-        KILLED_BY_USER => Some(TaskReason::KilledByUser),
-        STOPPED_WITH_NODE => Some(TaskReason::NodeShutdown),
-        _ if state == TaskState::Failed && has_error(CONTAINER_LOST) => Some(TaskReason::ContainerLost),
-        _ if has_error(OUT_OF_MEMORY) => Some(TaskReason::OutOfMemory),
-        _ if has_error(UNHEALTHY) => Some(TaskReason::Unhealthy),
-        HEALTHY => Some(TaskReason::CheckPassing),
-        UNHEALTHY => Some(TaskReason::CheckFailing),
-        CHECK_PENDING => Some(TaskReason::CheckPending),
-        PAUSED => Some(TaskReason::Paused),
-        _ => None,
-    }
-}
-
-impl TaskStatus {
-    /// Returns the reason for the state, in any entry format.
-    pub fn reason(&self) -> Option<TaskReason> {
-        self.reason
-            .or_else(|| task_reason(self.state, &self.message, self.error.as_deref()))
-    }
-}
-
-impl Wait {
-    /// Returns the cause of the wait, in any entry format.
-    pub fn cause(&self) -> Option<WaitCause> {
-        self.cause.or_else(|| match self.detail.as_str() {
-            NODE_DOWN | NODE_DISK_BROKEN => Some(WaitCause::NodeLost),
-            detail => detail
-                .ends_with(SCALED_TO_ZERO)
-                .then_some(WaitCause::ScaledToZero),
-        })
-    }
-}
-
 impl NodeProblem {
-    /// Returns the kind of the problem, in any entry format.
-    pub fn kind(&self) -> Option<NodeProblemKind> {
-        let prefixes = [
-            (UNPUBLISHED_PORT, NodeProblemKind::UnpublishedPort),
-            (DISTANT_PEER, NodeProblemKind::DistantPeer),
-            (NO_IPV6, NodeProblemKind::NoIpv6),
-        ];
-        let mut matching = prefixes
-            .into_iter()
-            .chain(MISSING_CONTROLLERS.map(|(_, kind, text)| (text, kind)))
-            .filter(|(prefix, _)| self.what.starts_with(prefix));
-        self.kind.or_else(|| matching.next().map(|(_, kind)| kind))
-    }
-
     /// Returns why the node cannot bind `port`, if that is the problem.
     pub fn about_port(&self, port: &PublishedPort) -> Option<&str> {
         let number = port.published;
@@ -176,64 +113,5 @@ impl UpdateStatus {
         if let Some(reason) = reason {
             self.message.extend([BLOCKED_SEPARATOR, reason]);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_texts_of_older_workers_yield_their_reasons() {
-        use {TaskReason as Reason, TaskState as State};
-        let lost = "its container is gone: the node was restarted";
-        for (state, message, error, expected) in [
-            (State::Failed, "failed", Some(lost), Some(Reason::ContainerLost)),
-            (State::Rejected, "failed", Some(lost), None),
-            (
-                State::Failed,
-                "failed",
-                Some("out of memory: killed"),
-                Some(Reason::OutOfMemory),
-            ),
-            (
-                State::Failed,
-                "unhealthy",
-                Some("unhealthy: refused"),
-                Some(Reason::Unhealthy),
-            ),
-            (State::Running, "unhealthy", None, Some(Reason::CheckFailing)),
-            (State::Running, "healthy", None, Some(Reason::CheckPassing)),
-            (
-                State::Shutdown,
-                "stopped because its node was shut down",
-                None,
-                Some(Reason::NodeShutdown),
-            ),
-            (
-                State::Failed,
-                "ended by a user's signal",
-                None,
-                Some(Reason::KilledByUser),
-            ),
-            (State::Failed, "failed", Some("exited with code 1"), None),
-        ] {
-            assert_eq!(
-                task_reason(state, message, error),
-                expected,
-                "{message} {error:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_typed_kind_takes_precedence_over_the_text() {
-        let mut problem = NodeProblem {
-            what: "the round-trip time to the node 10.0.0.2 exceeds 100 ms".to_owned(),
-            ..NodeProblem::default()
-        };
-        assert_eq!(problem.kind(), Some(NodeProblemKind::DistantPeer));
-        problem.kind = Some(NodeProblemKind::UnpublishedPort);
-        assert_eq!(problem.kind(), Some(NodeProblemKind::UnpublishedPort));
     }
 }

@@ -21,18 +21,6 @@ pub struct RoutingSpec {
 }
 
 impl RoutingSpec {
-    /// Returns the name of an option that restricts clients and that the last release lacks.
-    pub fn newest_restriction(&self) -> Option<&'static str> {
-        let of_routes = self
-            .routes
-            .iter()
-            .any(HttpRoute::needs_format_18)
-            .then_some("options of its routes");
-        (!self.publish_from.is_empty())
-            .then_some("publish_from")
-            .or(of_routes)
-    }
-
     /// Adapts the limits to the ports of an earlier revision. A port without a limit gets the one that it had then.
     pub(crate) fn restore_port_sources(&mut self, revision: &Revision) {
         let targets = || revision.ports.iter().map(|port| port.target);
@@ -47,23 +35,6 @@ impl RoutingSpec {
                 .iter()
                 .filter(|it| open.iter().any(|target| it.applies_to(*target))),
         );
-    }
-
-    /// Copies the options that a client from before entry format 18 drops when it sends a spec back.
-    pub fn keep_options_of_format_18(&mut self, stored: &Self) {
-        self.publish_from.clone_from(&stored.publish_from);
-        let mut known = Vec::from_iter(&stored.routes);
-        for route in &mut self.routes {
-            let index = known
-                .iter()
-                .position(|old| (&old.host, &old.path) == (&route.host, &route.path));
-            if let Some(old) = index
-                .map(|index| known.remove(index))
-                .filter(|_| route.options.is_default())
-            {
-                route.options = old.options.clone();
-            }
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The options of routes and the settings for them that entry format 18 and later ones have added.
+//! The options of routes, and the cluster's settings for them.
 
 use super::{Bytes, HttpRoute};
 use ipnet::IpNet;
@@ -107,10 +107,5 @@ impl HttpRoute {
     /// Returns what identifies the route in the cluster.
     pub fn key(&self) -> (&str, &str, PathMatch) {
         (&self.host, &self.path, self.options.matching)
-    }
-
-    /// Returns whether the release with entry format 17 would misread the route.
-    pub fn needs_format_18(&self) -> bool {
-        !self.options.is_default() || self.protocol == super::RouteProtocol::Https || self.host == ANY_HOST
     }
 }

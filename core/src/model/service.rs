@@ -76,17 +76,7 @@ impl Service {
 
     /// Returns who began the rollback by which the service has reached its revision, if there was one.
     pub fn rollback_origin(&self) -> Option<RollbackOrigin> {
-        let update = self.update.as_ref()?;
-        // In older entry formats, the only sign of an automatic rollback is that it leaves no revision to return to.
-        let inferred = self
-            .previous_revision
-            .map_or(RollbackOrigin::Updater, |_| RollbackOrigin::User);
-        match update.state {
-            UpdateState::Updating | UpdateState::Paused | UpdateState::Completed => None,
-            UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack => {
-                Some(update.rollback_origin.unwrap_or(inferred))
-            }
-        }
+        self.update.as_ref()?.rollback_origin
     }
 }
 
@@ -401,7 +391,7 @@ pub struct UpdateStatus {
     /// The routes that had another port or protocol in the previous revision, as they were then.
     #[serde(default)]
     pub moved_routes: Vec<HttpRoute>,
-    /// Set for a rollback. Read it with [`Service::rollback_origin`], since older entry formats omit it.
+    /// Set for a rollback.
     #[serde(default)]
     pub rollback_origin: Option<RollbackOrigin>,
 }

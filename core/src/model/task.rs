@@ -70,7 +70,7 @@ impl Task {
     }
 
     fn wait_cause(&self) -> Option<WaitCause> {
-        self.wait.as_ref()?.cause()
+        self.wait.as_ref()?.cause
     }
 
     /// Returns whether the task's process runs, its `post_start` hooks are done, and it has not been healthy yet.
@@ -85,7 +85,7 @@ impl Task {
     /// Returns whether the task runs, and has passed its health check if it has one.
     pub fn is_healthy(&self) -> bool {
         let is_unproven = matches!(
-            self.status.reason(),
+            self.status.reason,
             Some(TaskReason::CheckPending | TaskReason::CheckFailing)
         );
         self.status.state == TaskState::Running && !is_unproven
@@ -95,7 +95,7 @@ impl Task {
     /// task, so it can be adopted.
     ///
     /// A requested stop has the wait code `Stopping`. A disconnected task has `NodeNotTaken`, or `NoReadyNode` once its
-    /// connections are closed. Earlier releases can store both, and treat the task as stopping.
+    /// connections are closed.  
     pub fn is_disconnected(&self) -> bool {
         self.desired == DesiredState::Shutdown
             && matches!(
@@ -182,7 +182,7 @@ pub struct TaskStatus {
     pub wall: WallTime,
     /// When the task was first seen running. Set by the managers.
     pub started: Option<Timestamp>,
-    /// Read it with [`Self::reason`], since older workers and entry formats omit it.
+    /// Why the task is in its state, if a decision depends on that.
     #[serde(default)]
     pub reason: Option<TaskReason>,
     /// The number of processes of this attempt that the kernel has killed for memory while it ran.

@@ -13,7 +13,7 @@ pub struct Wait {
     pub since: Timestamp,
     /// Specifics, such as the rejected nodes, the image or the deadline.
     pub detail: String,
-    /// Read it with [`Self::cause`], since older entry formats omit it.
+    /// Set if a decision depends on more than the code.
     #[serde(default)]
     pub cause: Option<WaitCause>,
 }

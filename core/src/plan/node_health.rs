@@ -13,7 +13,7 @@ use crate::{
         liveness::GRACE_PERIODS,
         orchestrator::{drain, sharing, tasks::is_live},
     },
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -67,7 +67,6 @@ impl NodeHealth {
             .deadline
             .take_if(|at| *at <= now.max(draft.view().now()))
             .is_none()
-            || draft.view().version() < format::HEALTH
         {
             return Vec::new();
         }

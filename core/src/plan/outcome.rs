@@ -3,8 +3,6 @@
 //! The planner calls [`observe_slot`] before it reconciles a slot, which may delete tasks, and [`reconcile`] when a slot
 //! may have proven the revision. Only [`record`] writes an outcome.
 
-mod inference;
-
 use crate::{
     model::{
         Mode, Outcome, RestartCondition, Revision, Service, Slot, Task, TaskState, Timestamp, UpdateState,
@@ -12,21 +10,41 @@ use crate::{
     plan::{
         dependencies::{self, completion},
         draft::Draft,
-        orchestrator::{job::JobSlots, tasks::is_live},
+        orchestrator::{
+            job::JobSlots,
+            tasks::{has_unschedulable_node, is_live},
+        },
         restart,
     },
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::sync::Arc;
 
-/// Returns whether the service's current revision counts as having run. If its outcome is unknown, because it is being
-/// replaced early or the entry format is old, the present tasks decide.
+/// Returns whether the service's current revision counts as having run. One that is replaced before it is proven does so
+/// if it has started on all its replicas, because none of its tasks has failed.
 pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
     let stored = view.revision(&service.revision_key());
     match stored.map_or(Outcome::Unproven, |revision| revision.outcome) {
         Outcome::Good => true,
         Outcome::Failed => false,
-        Outcome::Unproven => inference::looks_well(view, service),
+        Outcome::Unproven => has_started(view, service),
+    }
+}
+
+/// Returns the outcome that the present tasks of the service's current revision show.
+pub(crate) fn of_present_tasks(view: &StoreView, service: &Service, now: Timestamp) -> Outcome {
+    if tracked_revision(view, service).is_none() {
+        return Outcome::Unproven;
+    }
+    let has_ended = may_end(service) && completion::has_completed(view, service);
+    let has_lasted = good_at(view, service).is_some_and(|due| due <= now) && is_proven_by_time(view, service);
+    let mut tasks = view.tasks_of_service(&service.id);
+    if has_ended || has_lasted {
+        Outcome::Good
+    } else if tasks.any(|task| task.revision == service.revision && has_failed(service, task)) {
+        Outcome::Failed
+    } else {
+        Outcome::Unproven
     }
 }
 
@@ -76,8 +94,7 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, job: &JobSlots
     if due > draft.now {
         return Some(due);
     }
-    // A migration proves nothing by running for a long time.
-    if service.is_scheduled() || !dependencies::is_awaited(view, service) {
+    if is_proven_by_time(view, service) {
         record(draft, service, Outcome::Good);
     }
     None
@@ -94,10 +111,46 @@ pub(crate) fn record(draft: &mut Draft<'_>, service: &Service, outcome: Outcome)
     }
 }
 
-/// Returns the current revision, if its outcome can be stored and may be needed.
+/// Returns the current revision, if its outcome may be needed.
 fn tracked_revision<'a>(view: &'a StoreView, service: &Service) -> Option<&'a Arc<Revision>> {
-    let is_tracked = view.version() >= format::OUTCOMES && service.spec.own.is_none();
-    is_tracked.then(|| view.revision(&service.revision_key()))?
+    match service.spec.own {
+        Some(_) => None,
+        None => view.revision(&service.revision_key()),
+    }
+}
+
+/// Returns whether a task that keeps running proves its revision. That of a job or a migration must complete.
+fn is_proven_by_time(view: &StoreView, service: &Service) -> bool {
+    service.is_scheduled() || !(service.spec.mode.is_job() || dependencies::is_awaited(view, service))
+}
+
+/// Returns whether the current revision has started wherever it can. That also holds for a revision without tasks.
+fn has_started(view: &StoreView, service: &Service) -> bool {
+    let tasks = || view.tasks_of_service(&service.id);
+    let is_started = |task: &Task| {
+        task.revision == service.revision && (task.status.started.is_some() || has_completed(service, task))
+    };
+    // A deploy does not wait for the run of a scheduled job.
+    let is_idle = service.is_scheduled() || tasks().all(|task| task.revision != service.revision);
+    if !is_idle && dependencies::is_awaited(view, service) {
+        return dependencies::is_complete(view, service);
+    }
+    let has_begun = is_idle || tasks().any(|task| is_started(task));
+    match service.update.as_ref().map(|update| update.state) {
+        None => has_begun,
+        Some(UpdateState::Updating | UpdateState::Paused) => {
+            // A task without a usable node does not show that the revision is broken.
+            let mut placed = tasks()
+                .filter(|task| is_live(task) && !task.is_unassigned() && !has_unschedulable_node(view, task));
+            has_begun && placed.all(|task| is_started(task))
+        }
+        Some(
+            UpdateState::Completed
+            | UpdateState::RollingBack
+            | UpdateState::RollbackPaused
+            | UpdateState::RolledBack,
+        ) => true,
+    }
 }
 
 /// Returns when the present tasks prove the revision, if they keep running.

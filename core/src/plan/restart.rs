@@ -76,7 +76,7 @@ pub fn is_final(policy: &RestartPolicy, task: &Task) -> bool {
         RestartCondition::OnFailure => task.status.state == TaskState::Complete,
         RestartCondition::Any => false,
     };
-    done || task.status.reason() == Some(TaskReason::KilledByUser)
+    done || task.status.reason == Some(TaskReason::KilledByUser)
         || (ended_by_itself(task) && !was_lost(task) && exhausted(policy, task))
 }
 
@@ -90,7 +90,7 @@ pub fn ended_by_itself(task: &Task) -> bool {
 
 /// Returns whether the task ended because its node was restarted. That does not count as a failed attempt.
 pub fn was_lost(task: &Task) -> bool {
-    let reason = task.status.reason();
+    let reason = task.status.reason;
     task.status.state.is_terminal()
         && matches!(reason, Some(TaskReason::ContainerLost | TaskReason::NodeShutdown))
 }

@@ -1,4 +1,5 @@
-//! Decides when an upgraded cluster moves to the newest entry format. Until then, it can go back to the last release.
+//! Decides which releases can be in one cluster, and when an upgraded cluster moves to the newest entry format. Until
+//! then, it can go back to the previous release.
 //!
 //! The move, called finalisation, happens on request, or once every node has run this release for a week. The week is
 //! measured in cluster time, so a wrong clock cannot end it. The old format has no field for its start, so the leader
@@ -6,9 +7,12 @@
 //! with it the label.
 
 use crate::{
-    model::{Node, NodeDescription, NodeState, ServiceSpec, Timestamp},
+    model::{Node, NodeDescription, NodeState, Timestamp},
     request::rejection::{Rejection, RejectionCode},
-    store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView, format},
+    store::{
+        ENTRY_VERSION, StoreView,
+        format::{PREVIOUS_RELEASE, PREVIOUS_RELEASE_NAME},
+    },
 };
 use std::time::Duration;
 
@@ -28,7 +32,14 @@ pub fn is_pending(view: &StoreView) -> bool {
 
 /// Returns the nodes that last ran an older release.
 pub fn outdated_nodes(view: &StoreView) -> impl Iterator<Item = &Node> {
-    nodes_older_than(view, ENTRY_VERSION)
+    view.nodes().map(AsRef::as_ref).filter(|node: &&Node| {
+        let worker = node
+            .description
+            .iter()
+            .map(|description| description.model_version);
+        let manager = node.manager.iter().map(|manager| manager.entry_version);
+        worker.chain(manager).any(|supported| supported < ENTRY_VERSION)
+    })
 }
 
 /// Returns when a pending upgrade is finalised without a request, or `None` while a node runs an older release or
@@ -48,23 +59,39 @@ pub fn is_due(view: &StoreView, now: Timestamp) -> bool {
         && finalizes_at(view).is_some()
 }
 
-/// Returns the rejection of a `feature` that needs a newer format than the cluster's `version`, and names the next step.
-pub fn unsupported(version: u32, feature: &str) -> Rejection {
-    let (reason, hint) = match version < format::PREVIOUS_RELEASE {
-        true => (
-            "a manager runs an older version of Shoal",
-            "upgrade all managers first",
-        ),
-        false => (
-            "the cluster's upgrade is not finalised",
-            "once all managers are upgraded, run `shoal cluster finalize`; the upgrade then cannot be undone",
-        ),
-    };
-    Rejection::new(
-        RejectionCode::Unsupported,
-        format!("{reason}, so it does not support {feature}"),
+/// Returns the rejection of a `feature` that needs the newest format, and names the next step.
+pub fn unsupported(feature: &str) -> Rejection {
+    let message = format!("the cluster's upgrade is not finalised, so it does not support {feature}");
+    Rejection::new(RejectionCode::Unsupported, message).with_hint(
+        "once all managers are upgraded, run `shoal cluster finalize`; the upgrade then cannot be undone",
     )
-    .with_hint(hint)
+}
+
+/// Rejects a program that is older than the previous release. `supported` is its newest format, and `subject` names it.
+pub fn check_release(subject: &str, supported: u32) -> Result<(), Rejection> {
+    if supported >= PREVIOUS_RELEASE {
+        return Ok(());
+    }
+    // The message has the remedy, because a node logs no hint.
+    let message = format!(
+        "{subject} runs a release of Shoal before {PREVIOUS_RELEASE_NAME}; upgrade every node to \
+         {PREVIOUS_RELEASE_NAME} first, and only then to a later release"
+    );
+    Err(Rejection::new(RejectionCode::Unsupported, message))
+}
+
+/// Rejects a store that cannot be raised to the previous release's format, because one of the other managers could not
+/// read it. `is_own` recognises the caller's node, whose record may be outdated.
+pub fn check_managers(view: &StoreView, is_own: impl Fn(&Node) -> bool) -> Result<(), Rejection> {
+    if view.version() >= PREVIOUS_RELEASE {
+        return Ok(());
+    }
+    for node in view.managers().filter(|node| !is_own(node)) {
+        if let Some(manager) = &node.manager {
+            check_release(&format!("manager {}", node.name()), manager.entry_version)?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks a request to finalise the upgrade. `supported` is the newest format that all Raft members have reported.
@@ -98,7 +125,8 @@ pub(crate) fn check_finalize(view: &StoreView, supported: u32) -> Result<(), Rej
 
 /// Checks that a node whose release supports formats up to `supported` can be a manager.
 pub(crate) fn check_manager(view: &StoreView, node: &Node, supported: u32) -> Result<(), Rejection> {
-    if supported.max(OLDEST_VERSION) >= view.version() {
+    check_release(&format!("node {}", node.name()), supported)?;
+    if supported >= view.version() {
         return Ok(());
     }
     let message = format!(
@@ -107,31 +135,6 @@ pub(crate) fn check_manager(view: &StoreView, node: &Node, supported: u32) -> Re
         view.version()
     );
     Err(Rejection::new(RejectionCode::Conflict, message).with_hint("upgrade it first"))
-}
-
-/// Describes a restriction of the service's clients that the nodes of an older release do not enforce.
-pub(crate) fn unenforced_limit(view: &StoreView, spec: &ServiceSpec) -> Option<String> {
-    let option = spec.routing.newest_restriction()?;
-    let nodes = list_names(nodes_older_than(view, format::SITES).map(Node::name));
-    (!nodes.is_empty())
-        .then(|| format!("these nodes run an older version of Shoal, which ignores {option}: {nodes}"))
-}
-
-/// Rejects changes that add such a restriction.
-pub(crate) fn check_limits(before: &StoreView, changes: &[Change]) -> Result<(), Rejection> {
-    for change in changes {
-        if let Change::Put(Object::Service(service)) = change
-            && before
-                .service(&service.id)
-                .is_none_or(|old| old.spec.routing != service.spec.routing)
-            && let Some(message) = unenforced_limit(before, &service.spec)
-        {
-            return Err(
-                Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade or remove them first")
-            );
-        }
-    }
-    Ok(())
 }
 
 /// Joins the names of nodes, and counts those beyond the first few.
@@ -150,8 +153,8 @@ pub(crate) fn stamp(
     reported: &mut NodeDescription,
     now: Timestamp,
 ) {
-    reported.engine_labels.remove(SINCE_LABEL);
-    if view.version() == format::PREVIOUS_RELEASE && reported.model_version >= ENTRY_VERSION {
+    remove_stamp(reported);
+    if view.version() == PREVIOUS_RELEASE && reported.model_version >= ENTRY_VERSION {
         let since = stored.and_then(upgraded_at).unwrap_or(now);
         reported
             .engine_labels
@@ -159,23 +162,15 @@ pub(crate) fn stamp(
     }
 }
 
-/// Returns whether an upgraded node's week has not begun, because a leader of the last release stored its report.
-pub(crate) fn lacks_stamp(view: &StoreView, stored: &NodeDescription) -> bool {
-    view.version() == format::PREVIOUS_RELEASE
-        && stored.model_version >= ENTRY_VERSION
-        && upgraded_at(stored).is_none()
+pub(crate) fn remove_stamp(description: &mut NodeDescription) {
+    description.engine_labels.remove(SINCE_LABEL);
 }
 
-/// Returns the nodes whose release does not support this format.
-fn nodes_older_than(view: &StoreView, version: u32) -> impl Iterator<Item = &Node> {
-    view.nodes().map(AsRef::as_ref).filter(move |node: &&Node| {
-        let worker = node
-            .description
-            .iter()
-            .map(|description| description.model_version);
-        let manager = node.manager.iter().map(|manager| manager.entry_version);
-        worker.chain(manager).any(|supported| supported < version)
-    })
+/// Returns whether an upgraded node's week has not begun, because a leader of the last release stored its report.
+pub(crate) fn lacks_stamp(view: &StoreView, stored: &NodeDescription) -> bool {
+    view.version() == PREVIOUS_RELEASE
+        && stored.model_version >= ENTRY_VERSION
+        && upgraded_at(stored).is_none()
 }
 
 /// Returns the managers that have stopped reporting. They may have gone back to the last release since.

@@ -14,7 +14,7 @@ pub(crate) fn first_ignored<'a>(
         (limits.pids > Some(0), NodeProblemKind::NoProcessLimits),
     ];
     needs.iter().find(|(is_set, _)| *is_set)?;
-    let is_needed = |problem: &&NodeProblem| problem.kind().is_some_and(|kind| needs.contains(&(true, kind)));
+    let is_needed = |problem: &&NodeProblem| problem.kind.is_some_and(|kind| needs.contains(&(true, kind)));
     nodes.into_iter().find_map(|node| {
         let reports = node.description.as_ref()?.problems.iter().filter(is_needed);
         let joined = reports.cloned().reduce(|first, next| NodeProblem {

@@ -132,7 +132,7 @@ pub fn of_task(task: &Task) -> Verdict {
         TaskState::Failed | TaskState::Rejected => (Tone::Bad, state_label(state)),
         TaskState::Running if !is_live(task) => (Tone::Idle, "Stopping"),
         _ if !is_live(task) || state.is_terminal() || task.is_dormant() => (Tone::Idle, state_label(state)),
-        _ if task.status.reason() == Some(TaskReason::CheckFailing) => (Tone::Bad, "Unhealthy"),
+        _ if task.status.reason == Some(TaskReason::CheckFailing) => (Tone::Bad, "Unhealthy"),
         _ if needs_user => (Tone::Warn, state_label(state)),
         TaskState::Running => (Tone::Good, state_label(state)),
         _ if task.restarts.streak > 0 => (Tone::Warn, "Restarting"),

@@ -6,9 +6,8 @@ use super::{
 };
 use crate::{
     model::{AlertFormat, AlertReceiver, AlertSpec, Cluster},
-    plan::upgrade,
     request::rejection::{Rejection, RejectionCode},
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::collections::BTreeSet;
 
@@ -38,18 +37,6 @@ impl AlertChange {
             Self::Remove | Self::Record { .. } if exists => return Ok(()),
             Self::Remove | Self::Record { .. } => {
                 (RejectionCode::NotFound, format!("no such alert: {name:?}"))
-            }
-            Self::Add(_) if view.version() < format::HEALTH => {
-                return Err(upgrade::unsupported(view.version(), "alerts"));
-            }
-            Self::Add(AlertSpec {
-                format: kind @ (AlertFormat::Discord | AlertFormat::Teams),
-                ..
-            }) if view.version() < format::ON_CALL => {
-                return Err(upgrade::unsupported(
-                    view.version(),
-                    &format!("the format {}", kind.name()),
-                ));
             }
             Self::Add(_) if exists => (RejectionCode::Conflict, format!("alert {name:?} already exists")),
             Self::Add(_) if names.len() >= MAX_RECEIVERS => (

@@ -15,10 +15,9 @@ use super::{
 };
 use crate::{
     model::{NetworkSpec, NodeId, NodeState, Service, ServiceId, ServiceSpec},
-    plan::upgrade,
     request::rejection::{Rejection, RejectionCode},
     store::{
-        ObjectKey, StoreView, format, node_scope,
+        ObjectKey, StoreView, node_scope,
         resolve::{self, ContainerScope},
     },
 };
@@ -32,12 +31,6 @@ struct Scope<'a> {
 }
 
 pub(super) fn write(tx: &mut Transaction<'_>, node: &NodeId, request: &Request) -> PlanResult<Response> {
-    if tx.version < format::NODE_SCOPE {
-        return Err(upgrade::unsupported(
-            tx.version,
-            "containers that a worker manages",
-        ));
-    }
     let scope = Scope {
         node,
         full: tx.base(),

@@ -2,7 +2,7 @@
 //! created by the I/O layer and only stored here.
 
 use super::{
-    RequestContext, Response, check_version, cluster_backup, network, routing,
+    Response, check_version, cluster_backup, network, routing,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -15,7 +15,6 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    store::{Change, StoreView},
 };
 use ipnet::Ipv6Net;
 use std::{collections::BTreeMap, net::Ipv6Addr};
@@ -60,15 +59,13 @@ fn add_ingress(
     network::insert(tx, ingress, None).map(|_| ())
 }
 
-/// Returns the changes that add an IPv6 pool and the `ingress` network to a state stored by a Shoal version
-/// without networks. Each new leader calls this, so if the pools have no room for `ingress`, the next leader
-/// retries. This `ingress` is unencrypted, because nodes of the old version have no WireGuard key and must
-/// keep working.
-pub fn upgrade(view: &StoreView, ctx: &mut RequestContext<'_>) -> Vec<Change> {
+/// Adds an IPv6 pool and the `ingress` network to a state that was stored without them. If the pools have no room for
+/// `ingress`, the next leader retries. This `ingress` is unencrypted, like the other networks of such a state.
+pub(super) fn add_missing_networking(tx: &mut Transaction<'_>) {
+    let view = tx.base();
     let Some(cluster) = view.cluster() else {
-        return Vec::new();
+        return;
     };
-    let mut tx = Transaction::new(view, ctx);
     let mut cluster = Cluster::clone(cluster);
     if cluster.spec.pools.v6.is_none() {
         cluster.spec.pools.v6 = Some(unique_local(tx.ids));
@@ -77,9 +74,8 @@ pub fn upgrade(view: &StoreView, ctx: &mut RequestContext<'_>) -> Vec<Change> {
     let has_ingress = view.networks().any(|network| network.spec.ingress);
     if !has_ingress {
         let plain = [(ENCRYPTED.to_owned(), "false".to_owned())].into();
-        let _no_room = add_ingress(&mut tx, &cluster, plain).err();
+        let _no_room = add_ingress(tx, &cluster, plain).err();
     }
-    tx.finish()
 }
 
 /// Generates a unique local /48 (RFC 4193): fd00::/8 followed by 40 random bits.

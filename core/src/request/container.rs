@@ -28,7 +28,7 @@ use crate::{
         validate,
     },
     store::{
-        ObjectKey, StoreView, format,
+        ObjectKey, StoreView,
         resolve::{self, ContainerScope},
     },
 };
@@ -82,18 +82,7 @@ pub(super) fn insert(
     } else {
         spec.clone()
     };
-    // Clients send a console size with every terminal, and resize the terminal after the start anyway.
-    let mut spec = super::user_namespaces::decided(&tx.view, None, spec);
-    spec.task
-        .container
-        .console_size
-        .take_if(|_| tx.version < format::DOCKER_SPECS);
-    if tx.version < format::SINGLE_FAMILY_PORTS {
-        for port in &mut spec.ports {
-            port.host_ip.take_if(|address| address.is_unspecified());
-        }
-    }
-    let spec = &spec;
+    let spec = &super::user_namespaces::decided(&tx.view, None, spec);
     Rejection::from_field_errors(validate::service(spec)).map_or(Ok(()), Err)?;
     let Some(standalone) = &spec.own else {
         let message = "a standalone container needs a node, and the spec names none";

@@ -6,13 +6,12 @@ use super::{
 };
 use crate::{
     model::{Cluster, FloatingAddress, FloatingSpec, NodeId, constraint::Constraint, host_of},
-    plan::upgrade,
     request::{
         limits::encoded_bytes,
         rejection::{Rejection, RejectionCode},
     },
     routing::floating,
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::net::IpAddr;
 
@@ -42,9 +41,6 @@ impl AddressChange {
     pub fn check(&self, view: &StoreView, address: IpAddr) -> Result<(), Rejection> {
         let exists = floating::get(view, address).is_some();
         match self {
-            Self::Create(_) if view.version() < format::SITES => {
-                Err(upgrade::unsupported(view.version(), "floating addresses"))
-            }
             Self::Create(_) if exists => Err(Rejection::new(
                 RejectionCode::Conflict,
                 format!("the address {address} already exists"),

@@ -23,7 +23,7 @@ use crate::{
         },
         waiting,
     },
-    store::{Change, Object, ObjectKey, StoreView, format, resolve},
+    store::{Change, Object, ObjectKey, StoreView, resolve},
 };
 use std::collections::BTreeSet;
 
@@ -41,12 +41,6 @@ pub(super) fn change(
     references: &[String],
     change: &ServiceChange,
 ) -> PlanResult<Response> {
-    if tx.version < format::STOPPED_SERVICES {
-        let message = "services cannot be stopped or started until the cluster's upgrade is finalised";
-        return Err(
-            Rejection::new(RejectionCode::Unsupported, message).with_hint("run `shoal cluster finalize`")
-        );
-    }
     let mut ids = Vec::new();
     for reference in references {
         let id = &resolve::service(tx.base(), reference)?.id;

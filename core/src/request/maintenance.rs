@@ -3,10 +3,9 @@
 use super::transaction::{PlanResult, Transaction};
 use crate::{
     model::{MAX_PAGE_BYTES, Maintenance, Stack},
-    plan::upgrade,
     request::rejection::{Rejection, RejectionCode},
     routing::routes,
-    store::{format, resolve},
+    store::resolve,
 };
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -17,9 +16,6 @@ pub(super) fn set(tx: &mut Transaction<'_>, reference: &str, wanted: Option<&Mai
     let view = tx.base();
     let stack = resolve::stack(view, reference)?;
     if let Some(wanted) = wanted {
-        if view.version() < format::ON_CALL {
-            return Err(upgrade::unsupported(view.version(), "maintenance"));
-        }
         check(wanted).map_err(|message| Rejection::new(RejectionCode::Invalid, message))?;
         if view
             .services_of_stack(&stack.id)

@@ -25,7 +25,7 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    store::{AddressHolder, ObjectKey, StoreView, format, resolve},
+    store::{AddressHolder, ObjectKey, StoreView, resolve},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,8 @@ use std::{
 const MAX_LISTED_USERS: usize = 3;
 
 pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<Response> {
-    let spec = &settings::resolve_spec(&tx.view, &owner::resolve_spec(tx, spec)?)?;
+    owner::check_exists(tx, spec)?;
+    let spec = &settings::resolve_spec(&tx.view, spec)?;
     if let Some(rejection) = Rejection::from_field_errors(validate::network(spec)) {
         return Err(rejection);
     }
@@ -83,7 +84,7 @@ fn replace_ingress(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResult<R
     }
     // Set the encryption option explicitly. Otherwise `insert` could revive the old `ingress`, if it has the
     // same subnet, and keep its encryption setting.
-    let id = insert(tx, encrypted_by_default(spec.clone(), tx.version), None)?;
+    let id = insert(tx, encrypted_by_default(spec.clone()), None)?;
     let warnings = warnings(spec);
     Ok(Response::Network { id, warnings })
 }
@@ -143,7 +144,7 @@ pub(super) fn insert(
             ..Network::clone(existing)
         },
         None => {
-            let spec = encrypted_by_default(spec, tx.version);
+            let spec = encrypted_by_default(spec);
             let status = match spec.config_only {
                 true => NetworkStatus::default(),
                 false => ranges::allocate(tx, &spec)?,
@@ -163,16 +164,14 @@ pub(super) fn insert(
     Ok(id)
 }
 
-/// Enables encryption on networks whose traffic crosses nodes, unless the user set the option. While any
-/// manager is too old to support encryption, the network stays unencrypted, since its traffic would be
-/// plaintext with that manager as leader anyway.
-fn encrypted_by_default(mut spec: NetworkSpec, version: u32) -> NetworkSpec {
+/// Enables encryption on networks whose traffic crosses nodes, unless the user set the option.
+fn encrypted_by_default(mut spec: NetworkSpec) -> NetworkSpec {
     let spans_nodes = match spec.driver {
         // Connections to published ports cross nodes in a bridge network too.
         NetworkDriver::Overlay | NetworkDriver::Bridge => !spec.config_only && spec.node.is_none(),
         NetworkDriver::Macvlan | NetworkDriver::Ipvlan => false,
     };
-    if spans_nodes && version >= format::ENCRYPTED_NETWORKS {
+    if spans_nodes {
         let choice = spec.options.entry(ENCRYPTED.to_owned());
         choice.or_insert_with(|| "true".to_owned());
     }

@@ -35,12 +35,10 @@ pub(super) fn update(
     if spec.role == Role::Worker {
         check_not_last_manager(tx.base(), node, reference)?;
     }
-    // Workers that are older than format 11 report no version, and are refused when their manager starts.
     let reported = node
         .description
         .as_ref()
-        .map(|it| it.model_version)
-        .filter(|it| *it > 0);
+        .map(|description| description.model_version);
     if let (Role::Worker, Role::Manager, Some(supported)) = (node.spec.role, spec.role, reported) {
         crate::plan::upgrade::check_manager(tx.base(), node, supported)?;
     }

@@ -11,27 +11,26 @@ use super::{
 use crate::{
     model::{PreviousSpec, RevisionKey, Service, ServiceSpec, Version},
     plan::rollback,
-    store::{format, resolve},
+    store::resolve,
 };
 
 /// Maximum size of a `docker_spec`. An update stores three of them in one entry.
 const MAX_DOCKER_SPEC_BYTES: usize = 256 << 10;
 
 /// Stores the spec of `old` as the previous spec of `next`, if the two differ.
-pub(super) fn record(tx: &Transaction<'_>, old: &Service, next: &mut Service) {
+pub(super) fn record(old: &Service, next: &mut Service) {
     let is_changed = next.spec != old.spec || next.revision != old.revision;
     if old.unpromoted_canary().is_some() {
         // A rollback skips the canaries, so it must never lead to a spec that only they have run.
         next.previous_spec.clone_from(&old.previous_spec);
     } else if is_changed && next.spec.own.is_none() {
-        next.previous_spec = (tx.version >= format::DOCKER_SPECS).then(|| PreviousSpec::of(old));
+        next.previous_spec = Some(PreviousSpec::of(old));
     }
 }
 
-/// Clears a `docker_spec` that is too large, or that an older manager cannot store. The spec means the same
-/// without it, so the request is not rejected.
-pub(super) fn drop_unstorable(tx: &Transaction<'_>, spec: &mut ServiceSpec) {
-    if tx.version < format::DOCKER_SPECS || spec.docker_spec.len() > MAX_DOCKER_SPEC_BYTES {
+/// Clears a `docker_spec` that is too large. The spec means the same without it, so the request is not rejected.
+pub(super) fn drop_unstorable(spec: &mut ServiceSpec) {
+    if spec.docker_spec.len() > MAX_DOCKER_SPEC_BYTES {
         spec.docker_spec.clear();
     }
 }
@@ -88,7 +87,7 @@ fn roll_back_to(
     if revision != current.revision {
         next.previous_revision = current.unpromoted_canary().is_none().then_some(current.revision);
     }
-    record(tx, current, &mut next);
+    record(current, &mut next);
     tx.put(next);
     Ok(())
 }

@@ -8,12 +8,10 @@ use super::{
 };
 use crate::{
     model::{Cluster, Quota, StackSpec},
-    plan::upgrade,
     request::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    store::format,
 };
 
 /// Keeps the cluster object small.
@@ -21,9 +19,6 @@ const MAX_QUOTAS: usize = 1000;
 
 /// Changes the bounds that `change` has, as in [`Quota::updated`]. `None` removes the quota.
 pub(super) fn change(tx: &mut Transaction<'_>, stack: &str, change: Option<Quota>) -> PlanResult<Response> {
-    if tx.version < format::ISOLATION {
-        return Err(upgrade::unsupported(tx.version, "quotas"));
-    }
     let stored = tx.base().cluster();
     let stored = stored.ok_or_else(|| Rejection::new(RejectionCode::NotFound, "there is no cluster yet"))?;
     let mut cluster = Cluster::clone(stored);

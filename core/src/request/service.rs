@@ -10,9 +10,8 @@ use super::{
 };
 use crate::{
     model::{
-        CanaryStatus, ContainerIdFormat, Meta, Mode, NodeId, Outcome, PayloadKey, Revision, RevisionKey,
-        RollbackOrigin, STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateState,
-        UpdateStatus, Version,
+        CanaryStatus, Meta, Mode, Outcome, PayloadKey, Revision, RevisionKey, RollbackOrigin, STACK_LABEL,
+        Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateState, UpdateStatus, Version,
     },
     plan::rollback,
     request::{
@@ -20,7 +19,7 @@ use crate::{
         validate,
     },
     review::{FindingCode, specs},
-    store::{ObjectKey, StoreView, format, resolve},
+    store::{ObjectKey, StoreView, resolve},
 };
 use std::collections::BTreeSet;
 
@@ -153,7 +152,7 @@ pub(super) fn roll_back(
         status,
     )?;
     next.previous_revision = Some(service.revision);
-    previous_spec::record(tx, service, &mut next);
+    previous_spec::record(service, &mut next);
     let findings = specs::findings(&next.spec);
     tx.put(next);
     Ok(Response::Service {
@@ -208,7 +207,7 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> PlanR
         } else if spec != service.spec {
             let mut next = Service::clone(service);
             next.spec = spec;
-            previous_spec::record(tx, service, &mut next);
+            previous_spec::record(service, &mut next);
             tx.put(next);
         }
     }
@@ -244,16 +243,13 @@ pub(super) fn insert_with(
     stack: Option<(&StackId, &StackSpec)>,
     kept: &[PayloadKey],
 ) -> PlanResult<ServiceId> {
-    previous_spec::drop_unstorable(tx, &mut spec);
+    previous_spec::drop_unstorable(&mut spec);
     let automation = automation::adopt_spec(&mut spec, None, tx.wall);
     let endpoint = endpoint::build(tx, &spec, stack.map(|(_, spec)| spec), None)?;
     let payloads = payload::resolve_versions(&tx.view, &spec, stack.map(|(_, spec)| spec), kept)?;
     let awaits_dependencies = !spec.depends_on.is_empty();
-    let id = match &spec.own {
-        Some(standalone) => {
-            let format = container_id_format(&tx.view, &standalone.node, tx.version);
-            crate::model::container_id::mint_standalone(tx.ids, format)
-        }
+    let id = match spec.own {
+        Some(_) => crate::model::container_id::mint_standalone(tx.ids),
         None => ServiceId::mint(tx.ids),
     };
     let service = Service {
@@ -303,7 +299,7 @@ pub(super) fn apply_update_with(
         spec.task.force_update = spec.task.force_update.max(service.spec.task.force_update);
     }
     spec.task.force_update = spec.task.force_update.wrapping_add(desired.force.into());
-    previous_spec::drop_unstorable(tx, &mut spec);
+    previous_spec::drop_unstorable(&mut spec);
     let mut next = service.clone();
     next.automation = automation::adopt_spec(&mut spec, Some(service), tx.wall);
     next.endpoint = endpoint::build(tx, &spec, stack, Some(service))?;
@@ -342,8 +338,7 @@ pub(super) fn apply_update_with(
         next.revision = last.unwrap_or(0).max(service.revision) + 1;
         next.update = (!is_job).then(|| updating_status(next.revision, tx));
         next.awaits_dependencies = !next.spec.depends_on.is_empty();
-        let can_go_back = !is_job && tx.version >= format::PREVIOUS_REVISION;
-        next.previous_revision = can_go_back.then(|| rollback::last_good(tx.base(), service));
+        next.previous_revision = (!is_job).then(|| rollback::last_good(tx.base(), service));
         automation::wake_for_update(&mut next, tx.wall);
         next = routing::begin_update(tx, service, next)?;
         tx.put(revision(&next));
@@ -360,7 +355,7 @@ pub(super) fn apply_update_with(
         update.canary = None;
     }
     routing::record_port_sources(tx, &next);
-    previous_spec::record(tx, service, &mut next);
+    previous_spec::record(service, &mut next);
     let differs = next != *service;
     if differs {
         tx.put(next);
@@ -502,16 +497,6 @@ pub(super) fn resumed_status(service: &Service, tx: &Transaction<'_>) -> Option<
         | UpdateState::Completed
         | UpdateState::RollingBack
         | UpdateState::RolledBack => None,
-    }
-}
-
-/// Returns the id format of a new standalone container. All managers and the container's node must derive the same id.
-fn container_id_format(view: &StoreView, node: &NodeId, version: u32) -> ContainerIdFormat {
-    let description = view.node(node).and_then(|node| node.description.as_ref());
-    if description.is_some_and(|node| node.model_version.min(version) >= format::RANDOM_CONTAINER_IDS) {
-        ContainerIdFormat::Current
-    } else {
-        ContainerIdFormat::Legacy
     }
 }
 

@@ -36,7 +36,7 @@ use crate::{
         validate,
     },
     review::{Finding, specs},
-    store::{ObjectKey, StoreView, format, resolve, stack_history},
+    store::{ObjectKey, StoreView, resolve, stack_history},
 };
 use one_offs::Skip;
 use std::{
@@ -125,8 +125,9 @@ fn apply(
     let services = stored.services.values_mut();
     services.for_each(|service| service.task.force_update = 0);
     if !tx.is_empty() || old.as_ref().is_none_or(|old| old.spec != stored) {
-        let replaced = old.as_ref().filter(|_| tx.version >= format::STACK_HISTORY);
-        let history = replaced.map(|old| stack_history::after_deploy((tx.base(), old), (&tx.view, &stored)));
+        let history = old
+            .as_ref()
+            .map(|old| stack_history::after_deploy((tx.base(), old), (&tx.view, &stored)));
         tx.put(Stack {
             deployed: current_revisions(&tx.view, &stored),
             id: id.clone(),
@@ -152,10 +153,7 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     tx.delete(ObjectKey::Stack(stack.id.clone()));
     let mut changes = Vec::new();
     let services = stack_services(tx.base(), &stack.id);
-    let mut removals = match tx.version >= format::ORDERED_REMOVAL {
-        true => dependencies::removals(&services, tx.now),
-        false => BTreeMap::new(),
-    };
+    let mut removals = dependencies::removals(&services, tx.now);
     for service in services {
         match removals.remove(&service.id) {
             // The planner removes the service after its dependents.
@@ -403,7 +401,7 @@ impl Deploy<'_> {
         let has_failed = one_offs::has_failed(tx.base(), current);
         let has_ended =
             has_failed || (self.options.starts_ended && completion::has_completed(tx.base(), current));
-        let force = unchanged && skip.is_none() && has_ended && !self.starts_ended(tx);
+        let force = unchanged && skip.is_none() && has_ended && !self.options.starts_ended;
         let reason = if has_failed {
             one_offs::RETRIED
         } else {
@@ -451,7 +449,7 @@ impl Deploy<'_> {
             .copied()
             .filter(|name| is_replaced(tx, name))
             // Compose restarts nothing for a dependency that had no container.
-            .filter(|name| !self.starts_ended(tx) || tx.base().service_by_name(name).is_some())
+            .filter(|name| !self.options.starts_ended || tx.base().service_by_name(name).is_some())
             .collect();
         let mut causes = BTreeMap::new();
         while let Some(cause) = replaced.pop_front() {
@@ -461,7 +459,7 @@ impl Deploy<'_> {
                     continue;
                 };
                 causes.insert(*name, cause);
-                if self.starts_ended(tx) {
+                if self.options.starts_ended {
                     let awaiting = Service {
                         awaits_dependencies: true,
                         ..Service::clone(&service)

@@ -12,7 +12,7 @@ mod sharing;
 mod stack_label;
 mod versions;
 
-use super::{format::ENCRYPTED_NETWORKS, *};
+use super::*;
 use crate::{
     model::*,
     store::{ApplyOutcome, ENTRY_VERSION, Entry, Object, ObjectKey, Store},

@@ -14,7 +14,6 @@ use crate::{
         confinement::forbidden,
         rejection::{Rejection, RejectionCode},
     },
-    store::format,
 };
 use std::mem;
 
@@ -48,12 +47,6 @@ pub enum TrustChange {
 }
 
 pub(super) fn change(tx: &mut Transaction<'_>, change: &TrustChange) -> PlanResult<Response> {
-    if tx.version < format::TRUST {
-        return Err(crate::plan::upgrade::unsupported(
-            tx.version,
-            "a new root CA or a limited join token",
-        ));
-    }
     let view = tx.base();
     let old = view
         .cluster()

@@ -323,10 +323,4 @@ mod tests {
         .unwrap();
         assert!(keys(&view, "ann").is_empty());
     }
-
-    #[test]
-    fn no_user_is_stored_while_an_older_manager_is_a_member() {
-        let rejected = write(&mut StoreView::default(), 11, add("ann", 1, 200));
-        assert_eq!(rejected, Err(RejectionCode::Unsupported));
-    }
 }

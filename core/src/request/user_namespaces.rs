@@ -22,8 +22,7 @@ pub(super) fn is_required(view: &StoreView) -> bool {
 
 /// Applies the cluster's default to a container of this stack.
 ///
-/// Where there is no default, `host` is the same as no value. It is then dropped, so that it replaces no task and needs no
-/// newer format.
+/// Where there is no default, `host` is the same as no value. It is then dropped, so that it replaces no task.
 pub(super) fn decide(view: &StoreView, stack: Option<&str>, container: &mut ContainerSpec) {
     let has_operator = |stack: &str| {
         view.users()

@@ -177,14 +177,7 @@ fn find_node<'a>(
                         .with_hint("run one command for each node; `shoal volume ls --cluster` shows them"));
                 }
             };
-            let hint = match view.version() < crate::store::format::DATA_IDENTITIES
-                && names.iter().any(|it| volumes::is_path(it))
-            {
-                true => {
-                    "a host folder that existed before its service counts only once all managers are upgraded"
-                }
-                false => "use the names and paths in `shoal volume ls --cluster`",
-            };
+            let hint = "use the names and paths in `shoal volume ls --cluster`";
             Err(Rejection::new(RejectionCode::NotFound, message).with_hint(hint))
         }
         (several, _) => {

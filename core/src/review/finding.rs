@@ -62,13 +62,15 @@ pub struct Finding {
     pub message: String,
 }
 
-/// The findings that refuse a request. By default none does.
+/// The effects for which a request is refused. By default there are none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gate {
     /// The lowest level that is refused.
     pub refuses: Option<Level>,
     /// The code's name and the subject of each finding that the user has confirmed.
     pub accepted: BTreeSet<(String, String)>,
+    /// The newest entry format whose settings the client knows, if it has sent a whole spec. It may drop no newer setting.
+    pub client_format: Option<u32>,
 }
 
 impl FindingCode {
@@ -123,6 +125,14 @@ impl Finding {
 }
 
 impl Gate {
+    /// Returns the gate of a client that knows the settings of this entry format, and refuses no finding.
+    pub fn of_client(format: u32) -> Self {
+        Self {
+            client_format: Some(format),
+            ..Self::default()
+        }
+    }
+
     pub fn check(&self, findings: &[Finding]) -> Result<(), Rejection> {
         let refused = findings.iter().filter(|finding| {
             self.refuses.is_some_and(|level| finding.code.level() >= level)

@@ -8,7 +8,7 @@ use crate::{
         reason_texts,
     },
     routing::routes,
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{cmp::Ordering, collections::BTreeSet, net::IpAddr};
 
@@ -119,10 +119,6 @@ pub fn matches(view: &StoreView, spec: &FloatingSpec, node: &Node) -> bool {
         )
         .flat_map(|it| constraint::parse_all(it))
         .all(|it| it.matches(node))
-        && node
-            .description
-            .as_ref()
-            .is_some_and(|it| it.model_version >= format::SITES)
 }
 
 /// Returns whether a holder may keep the address. A paused node does.

@@ -30,7 +30,7 @@ pub struct ProxyConfig {
     pub settings: RoutingSettings,
     /// The thumbprint of the ACME account, or empty.
     pub thumbprint: String,
-    /// The hosts with an open order, whose challenges the proxy answers. `None`, from an older manager, means all.
+    /// The hosts with an open order, whose challenges the proxy answers. `None` means all.
     pub ordering: Option<Vec<String>>,
     /// Certificates, user lists and pages, by [`certificate_key`], [`secret_key`], [`config_key`] and [`maintenance_key`].
     pub credentials: BTreeMap<String, SecretText>,

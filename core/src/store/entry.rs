@@ -8,41 +8,9 @@ use super::object::{Change, Object, ObjectKey};
 use crate::model::{RequestId, Timestamp, WallTime};
 use serde::{Deserialize, Serialize};
 
-/// The newest entry format that this build supports. A member stops when it meets a higher one. A leader
-/// writes the newest format that all members support, but no newer one than the last release's until the upgrade is
-/// finalised.
-///
-/// Each format added:
-/// - 2: networks
-/// - 3: time-based expiry of request ids
-/// - 4: secrets, configs, dependencies, rollbacks, more container options
-/// - 5: jobs, generic resources, GPUs, volume locations, `allow_privileged`
-/// - 6: static addresses, swap limits, domain names, lifecycle hooks
-/// - 7: shared PID and IPC namespaces, image mounts, block I/O limits, static MAC addresses
-/// - 8: standalone containers
-/// - 9: encrypted networks, published port ranges, links
-/// - 10: node key rotation, path faults, SCTP ports, multiple subnets, IPv6-only networks, excluded
-///   addresses, macvlan and ipvlan, unconfined system paths, stack history, restarts with a dependency
-/// - 11: data path port, snapshot settings, autolock, external CAs, seccomp profiles, `bind-recursive`, the
-///   worker's `model_version`
-/// - 12: reported bind sources, failed stack revisions, users, `legacy_admins`
-/// - 13: what the Docker API needs of containers, networks and services
-///   - `docker_spec`, `previous_spec`, `selected_platforms`
-///   - networks of one node, host gateways, driver options of attachments
-///   - containers that a worker manages (`node_scoped`)
-///   - cgroup settings, sandbox, `ipc=none`, unset variables, console size, literal text
-/// - 14: backup stores and policies, volume records and operations, a node's volume drivers
-/// - 15: routes, certificates, canaries, HTTP and TCP health checks
-/// - 16: cron schedules, autoscaling, rebalancing, affinity, constraints with `in` and `exists`
-/// - 17: roles, tokens, the stacks that volumes belong to, the dashboard's host
-/// - 18: data identities, backup histories, pins and excludes, alerts, floating addresses, options of routes,
-///   DNS-01, and ports for one IP family or some subnets
-/// - 19: the outcomes of revisions, the revisions of a deploy, who began a rollback, typed reasons, user namespaces,
-///   the default limit on processes, and quotas
-pub const ENTRY_VERSION: u32 = 19;
-
-/// The format assumed for members that report none, as those of version 2 did.
-pub const OLDEST_VERSION: u32 = 2;
+/// The newest entry format that this build supports. A member stops when it meets a higher one. A leader writes the
+/// previous release's format until the upgrade is finalised.
+pub const ENTRY_VERSION: u32 = 20;
 
 /// One transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,77 +1,90 @@
-//! Entry formats: what each one added, and the two checks that keep an entry within the cluster's format.
+//! Keeps entries within the cluster's format, and writes within the format that their client knows.
 //!
-//! A manager that supports only an older format drops the fields that it does not know, and then diverges. A request
-//! whose spec needs a newer format is therefore rejected ([`required`]), and a field that the system maintains is left
-//! out ([`reduce`]). Every transaction and every plan passes these checks.
+//! A program drops the fields that it does not know. A request with a setting that the cluster's format lacks is therefore
+//! rejected ([`required`]), and so is a write that would drop a setting that its client cannot know. A field that the system
+//! maintains is left out instead ([`reduce`]). Every transaction and every plan passes these checks.
 
-pub mod older_clients;
-mod specs;
-mod statuses;
+mod settings;
 
-pub(crate) use specs::check;
-pub use specs::{required, service_format};
-pub use statuses::reduce;
+use super::{Change, Object, StoreView};
+use crate::{
+    model::{ServiceSpec, TaskSpec},
+    plan::upgrade,
+    request::rejection::{Rejection, RejectionCode},
+};
+use settings::Setting;
 
-/// The format in which an upgraded cluster stays until it is finalised: that of the last release. See `upgrade`.
-pub const PREVIOUS_RELEASE: u32 = 18;
+/// The format of the previous release. An upgraded cluster keeps it until it is finalised, and an older store is raised to it.
+pub const PREVIOUS_RELEASE: u32 = 19;
 
-/// A request's outcome is stored with its time.
-pub(crate) const TIMED_REQUESTS: u32 = 3;
-/// Services have a rollback target.
-pub(crate) const PREVIOUS_REVISION: u32 = 4;
-/// Nodes report their volumes, and services record where theirs are.
-pub(crate) const VOLUME_NODES: u32 = 5;
-/// A stack's services are removed in the order of their dependencies.
-pub(crate) const ORDERED_REMOVAL: u32 = 5;
-/// Encrypted networks and the nodes' keys. Under an older leader their traffic would be plaintext.
-pub(crate) const ENCRYPTED_NETWORKS: u32 = 9;
-/// Nodes report their next key and faulty paths.
-pub(crate) const NEXT_KEYS: u32 = 10;
-pub(crate) const STACK_HISTORY: u32 = 10;
-/// Nodes report their `model_version`.
-pub(crate) const MODEL_VERSION: u32 = 11;
-/// Nodes report bind sources, and stacks ship project files.
-pub const HOST_PATHS: u32 = 12;
-/// A stack's history marks the deploys that failed.
-pub(crate) const FAILED_REVISIONS: u32 = 12;
-pub(crate) const RANDOM_CONTAINER_IDS: u32 = 12;
-/// `StandaloneSpec::node_scoped`. An older leader would give such a container's node the cluster's images and registry
-/// logins.
-pub(crate) const NODE_SCOPE: u32 = 13;
-/// Networks of one node, and the other network settings of the Docker API.
-pub(crate) const NODE_NETWORKS: u32 = 13;
-/// `docker_spec`, `previous_spec` and the console size.
-pub(crate) const DOCKER_SPECS: u32 = 13;
-/// Backups, volume operations and volume drivers.
-pub(crate) const BACKUPS: u32 = 14;
-/// Routes, certificates and canaries.
-pub const ROUTES: u32 = 15;
-/// Schedules, autoscaling and rebalancing.
-pub(crate) const AUTOMATION: u32 = 16;
-/// Roles, tokens and the owners of volumes.
-pub(crate) const ROLES: u32 = 17;
-/// Data identities, backup histories, pins and excludes.
-pub const DATA_IDENTITIES: u32 = 18;
-/// Ports that are published on `0.0.0.0` or `::` alone. An older node would take that for an address of its own.
-pub(crate) const SINGLE_FAMILY_PORTS: u32 = 18;
-/// Floating addresses, hooks, and the options of routes.
-pub const SITES: u32 = 18;
-pub const MIRRORS: u32 = 18;
-/// Rotations of the root CA, limited join tokens and approved images.
-pub const TRUST: u32 = 18;
+/// The number of the previous release, for messages.
+pub const PREVIOUS_RELEASE_NAME: &str = "0.4";
 
-/// Node conditions and alerts.
-pub(crate) const HEALTH: u32 = 18;
+/// Returns the oldest supported format that can store the parts of the object that users write.
+pub fn required(object: &Object) -> u32 {
+    newest_format(&settings::of_object(object))
+}
 
-/// The outcomes of revisions, the revisions that a stack's deploy has created, and who began a rollback.
-pub const OUTCOMES: u32 = 19;
-/// The reasons of task statuses, waits and node problems. `model::reason_texts` finds them in an older format.
-pub(crate) const TYPED_REASONS: u32 = 19;
-/// Services that a user has stopped, and the tasks that a stop or a start has dismissed.
-pub(crate) const STOPPED_SERVICES: u32 = 19;
-/// Secrets and configs in environment variables.
-pub(crate) const PAYLOAD_VARIABLES: u32 = 19;
-/// Maintenance, error pages, alerts for Discord and Teams, kills for memory, and the service that fills a disk.
-pub(crate) const ON_CALL: u32 = 19;
-/// User namespaces, the default limit on processes, and quotas.
-pub const ISOLATION: u32 = 19;
+/// Returns the oldest supported format whose workers can run the task.
+pub(crate) fn required_by_task(task: &TaskSpec) -> u32 {
+    newest_format(&settings::of_task(task))
+}
+
+/// Returns the object without the system's fields that format `version` lacks.
+#[must_use]
+pub fn reduce(object: Object, _version: u32) -> Object {
+    object
+}
+
+/// Checks that a cluster in format `version` can store the spec. A client calls this, because a leader of the previous
+/// release would drop a setting that it does not know, and report success.
+pub fn check_service(spec: &ServiceSpec, version: u32) -> Result<(), Rejection> {
+    check_settings(settings::of_service(spec), version)
+}
+
+/// Rejects changes that need a newer entry format than `version`.
+pub(crate) fn check(changes: &[Change], version: u32) -> Result<(), Rejection> {
+    check_settings(stored_objects(changes).flat_map(settings::of_object), version)
+}
+
+/// Rejects changes that drop a setting of a service or of the cluster which is newer than `known`, the client's format.
+pub(crate) fn check_client(before: &StoreView, changes: &[Change], known: u32) -> Result<(), Rejection> {
+    for object in stored_objects(changes) {
+        let subject = match object {
+            Object::Service(service) => format!("service {:?}", service.spec.name),
+            Object::Cluster(_) => "the cluster".to_owned(),
+            _ => continue,
+        };
+        let Some(old) = before.get(&object.key()) else {
+            continue;
+        };
+        let kept = settings::of_object(object);
+        let is_dropped = |setting: &Setting| setting.format > known && !kept.contains(setting);
+        if let Some(Setting { name, .. }) = settings::of_object(&old).into_iter().find(is_dropped) {
+            let message =
+                format!("this client does not know the setting `{name}` of {subject}, and would drop it");
+            return Err(Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade the client"));
+        }
+    }
+    Ok(())
+}
+
+fn check_settings(settings: impl IntoIterator<Item = Setting>, version: u32) -> Result<(), Rejection> {
+    let version = version.max(PREVIOUS_RELEASE);
+    match settings.into_iter().find(|setting| setting.format > version) {
+        Some(Setting { name, .. }) => Err(upgrade::unsupported(&format!("the setting `{name}`"))),
+        None => Ok(()),
+    }
+}
+
+fn newest_format(settings: &[Setting]) -> u32 {
+    let formats = settings.iter().map(|setting| setting.format);
+    formats.fold(PREVIOUS_RELEASE, u32::max)
+}
+
+fn stored_objects(changes: &[Change]) -> impl Iterator<Item = &Object> {
+    changes.iter().filter_map(|change| match change {
+        Change::Put(object) => Some(object),
+        Change::Delete(_) => None,
+    })
+}

@@ -3,8 +3,6 @@
 //! A stack revision refers to versions of secrets and configs but holds no content. Only service revisions
 //! keep those versions from being deleted, so the stack history never retains a removed secret.
 
-mod inference;
-
 use crate::{
     model::{
         Outcome, PayloadContent, PayloadKey, PayloadSpec, RevisionKey, Service, ServiceSpec, Stack,
@@ -35,9 +33,12 @@ pub fn revisions(view: &StoreView, stack: &Stack) -> Vec<StackRevision> {
 }
 
 /// Returns the revision that the stack's last deploy gave a service, which may have been rolled back since.
-pub fn deployed_revision(view: &StoreView, stack: &Stack, service: &Service) -> u64 {
-    let stored = stack.deployed.get(&service.id).copied();
-    stored.unwrap_or_else(|| inference::deployed_revision(view, stack, service))
+pub fn deployed_revision(stack: &Stack, service: &Service) -> u64 {
+    stack
+        .deployed
+        .get(&service.id)
+        .copied()
+        .unwrap_or(service.revision)
 }
 
 /// Returns the history of the stack `old` after `new` is deployed.
@@ -65,9 +66,6 @@ pub(crate) fn after_deploy(
 /// Returns whether the stack's last deploy failed: a revision that it gave to a service has not run, or was rolled back.
 /// Later changes to the service do not count against the deploy.
 fn has_failed(view: &StoreView, stack: &Stack) -> bool {
-    if stack.deployed.is_empty() {
-        return inference::has_failed(view, stack);
-    }
     stack.spec.services.values().any(|spec| {
         let service = view.service_by_name(&spec.name);
         let deployed = service.and_then(|service| Some((service, *stack.deployed.get(&service.id)?)));
@@ -149,7 +147,7 @@ fn content_at(
 }
 
 /// Returns the newest versions of the stack's own secrets and configs.
-fn payload_versions(view: &StoreView, stack: &StackSpec) -> Vec<PayloadKey> {
+pub(crate) fn payload_versions(view: &StoreView, stack: &StackSpec) -> Vec<PayloadKey> {
     let declared = stack.secrets.values().chain(stack.configs.values());
     let own = declared.filter_map(|declared| match declared {
         StackPayload::Own { spec, .. } => view.payload_by_name(spec.kind, &spec.name),

@@ -20,6 +20,9 @@ pub const REQUEST_RETENTION: Duration = Duration::from_secs(600);
 /// Maximum number of kept request ids that have no timestamp.
 pub const MAX_UNTIMED_REQUESTS: usize = 4096;
 
+/// The first entry format whose requests expire by time. A replay of an older log must expire them as their leader did.
+const FIRST_TIMED_VERSION: u32 = 3;
+
 impl StoreView {
     /// Applies one entry, unless `fence` finds it outdated or a duplicate. `index` and `raft_term` are those
     /// of the Raft entry.
@@ -53,7 +56,7 @@ impl StoreView {
             .filter_map(|change| self.change(index, entry.wall, change))
             .collect();
         if let Some(request) = entry.request {
-            let timed = entry.min_version >= super::format::TIMED_REQUESTS;
+            let timed = entry.min_version >= FIRST_TIMED_VERSION;
             self.record_request(index, request, timed, &events);
             self.expire_requests(expired);
         }

@@ -235,7 +235,7 @@ fn entry(store: &Store, index: u64, (changes, request, broken): &Step) -> (u64, 
     let fresh = Entry {
         epoch: store.view().epoch(),
         // Upgrade the entry format partway through.
-        min_version: if index < 20 { OLDEST_VERSION } else { ENTRY_VERSION },
+        min_version: if index < 20 { 2 } else { ENTRY_VERSION },
         term: 3,
         planned_after: store.view().last_effective_index(),
         at: Timestamp::ZERO.after(Duration::from_secs(60 * index)),

@@ -124,22 +124,6 @@ fn assert_refused(world: &mut World, request: &Request, part: &str) {
 }
 
 #[test]
-fn older_managers_are_not_given_the_new_settings() {
-    let mut world = World::of_version(1, &AddressPools::default(), 15);
-    for spec in [
-        replicated("a", 1, |spec| spec.automation.rebalance = true),
-        replicated("b", 1, |spec| {
-            spec.task
-                .placement
-                .constraints
-                .push("node.labels.a exists".to_owned());
-        }),
-    ] {
-        assert_refused(&mut world, &Request::CreateService { spec }, "older version");
-    }
-}
-
-#[test]
 fn likely_mistakes_cause_warnings() {
     let mut world = cluster("a");
     let mut job = world::service("job", Mode::GlobalJob);

@@ -299,38 +299,6 @@ fn picks_eligible_node_unless_pinned() {
 }
 
 #[test]
-fn containers_need_upgraded_managers() {
-    let mut world = World::of_version(1, &AddressPools::default(), 7);
-    let (node, description) = world::node(&mut world.ids, "a");
-    let id = node.id.clone();
-    world.add_node(node, description);
-    let request = Request::CreateContainer {
-        spec: container("box", &id, RestartCondition::None),
-        any_node: false,
-    };
-    let rejection = world.request(&request).unwrap_err();
-    assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
-}
-
-#[test]
-fn a_container_id_has_the_legacy_format_while_its_node_or_a_manager_is_older() {
-    for (managers, worker, is_legacy) in [(12, 12, false), (12, 11, true), (11, 12, true)] {
-        let mut world = World::of_version(7, &AddressPools::default(), managers);
-        let (node, mut description) = world::node(&mut world.ids, "n1");
-        description.model_version = worker;
-        let spec = container("db", &node.id, RestartCondition::None);
-        world.add_node(node, description);
-        world.run_workers();
-        let service = create(&mut world, spec);
-        let id = container_id(&service);
-        assert_eq!(id.ends_with("c0000000000000"), is_legacy, "{id}");
-        let found =
-            shoal_core::store::resolve::container(world.view(), &ContainerScope::Cluster, &id[..12]).cloned();
-        assert_eq!(found.unwrap().id, service);
-    }
-}
-
-#[test]
 fn a_container_shares_namespaces_by_id_across_a_rename() {
     let (mut world, nodes) = with_nodes(&["a"]);
     let owner = create(&mut world, container("owner", &nodes[0], RestartCondition::None));

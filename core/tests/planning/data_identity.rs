@@ -89,18 +89,6 @@ fn a_copy_that_has_moved_while_its_stack_was_down_still_holds_back_an_empty_one(
 }
 
 #[test]
-fn an_older_format_stores_no_identity() {
-    let mut world = World::of_version(
-        1,
-        &AddressPools::default(),
-        shoal_core::store::format::DATA_IDENTITIES - 1,
-    );
-    let node = add_node(&mut world, "n1");
-    report(&mut world, &node, "data", 1, None);
-    assert_eq!(identity::of(world.view().node(&node).unwrap(), "data"), None);
-}
-
-#[test]
 fn recreated_replicas_find_their_own_copies() {
     for (name, source) in [
         ("data", volume("data")),

@@ -271,28 +271,6 @@ fn policies_without_effect_are_reported() {
 }
 
 #[test]
-fn an_older_manager_is_named_where_it_disables_a_backup_feature() {
-    let pending = || {
-        with_stores(
-            World::of_version(
-                1,
-                &AddressPools::default(),
-                shoal_core::store::format::DATA_IDENTITIES - 1,
-            ),
-            1,
-        )
-    };
-    let with_folder = || shop(|it| mount(it).source = MountSource::bind("/existing", true));
-    assert_eq!(review(&mut cluster(1), with_folder()), "");
-    assert_eq!(review(&mut pending(), shop(|_| {})), "");
-    let warning = review(&mut pending(), with_folder());
-    let rejection = pending().request(&deploy(shop(|it| policy(it).exclude = vec!["*.tmp".into()])));
-    for text in [warning, rejection.unwrap_err().hint.unwrap()] {
-        assert!(text.contains("all managers"), "{text}");
-    }
-}
-
-#[test]
 fn only_data_that_can_split_is_reported() {
     let folder = |path| MountSource::bind(path, true);
     let app = |edit: Edit<ServiceSpec>| {

@@ -11,7 +11,7 @@ use shoal_core::{
         explain,
     },
     request::{Request, limits::MAX_NODE_NETWORKS, rejection::RejectionCode},
-    store::{ENTRY_VERSION, Event, EventKind, check},
+    store::{Event, EventKind, check},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,13 +19,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 const RETRY: Duration = Duration::from_secs(6);
 
 /// Creates a cluster of one worker whose subnets have six addresses. `ingress` prefers an eighth of the pool.
-fn small(pool: &str, version: u32) -> (World, NodeId) {
+fn small(pool: &str) -> (World, NodeId) {
     let pools = AddressPools {
         v4: vec![pool.parse().unwrap()],
         v4_subnet_length: 29,
         v6: "fd00::/48".parse().ok(),
     };
-    let mut world = World::of_version(1, &pools, version);
+    let mut world = World::with_pools(1, &pools);
     let node = add_node(&mut world, "one", |_| {});
     (world, node)
 }
@@ -111,7 +111,7 @@ fn why(world: &World, name: &str) -> String {
 
 #[test]
 fn full_network_doubles_around_other_networks_and_routes() {
-    let (mut world, node) = small("10.0.0.0/22", ENTRY_VERSION);
+    let (mut world, node) = small("10.0.0.0/22");
     add_network(&mut world, "app", &[]);
     add_network(&mut world, "other", &[]);
     add_node(&mut world, "two", |two| {
@@ -139,7 +139,7 @@ fn full_network_doubles_around_other_networks_and_routes() {
 
 #[test]
 fn networks_that_grow_in_one_plan_get_distinct_subnets() {
-    let (mut world, _) = small("10.0.0.0/22", ENTRY_VERSION);
+    let (mut world, _) = small("10.0.0.0/22");
     add_network(&mut world, "a", &[]);
     add_network(&mut world, "b", &[]);
     run(&mut world, service("web", 8, &["a", "b"]));
@@ -149,7 +149,7 @@ fn networks_that_grow_in_one_plan_get_distinct_subnets() {
 
 #[test]
 fn ingress_grows_until_the_pools_are_exhausted() {
-    let (mut world, _) = small("10.0.0.0/27", ENTRY_VERSION);
+    let (mut world, _) = small("10.0.0.0/27");
     add_network(&mut world, "unused", &[]);
     run(&mut world, service("web", 22, &[]));
     assert_eq!(running(&world), 18);
@@ -167,7 +167,7 @@ fn ingress_grows_until_the_pools_are_exhausted() {
 
 #[test]
 fn chosen_subnets_bound_the_network() {
-    let (mut world, _) = small("10.0.0.0/22", ENTRY_VERSION);
+    let (mut world, _) = small("10.0.0.0/22");
     add_network(&mut world, "four", &["10.9.0.0/29"]);
     run(&mut world, service("a", 8, &["four"]));
     assert_eq!(subnets(&world, "four"), ["10.9.0.0/29"]);
@@ -183,7 +183,7 @@ fn chosen_subnets_bound_the_network() {
 
 #[test]
 fn a_network_does_not_grow_for_a_task_that_another_one_blocks() {
-    let (mut world, _) = small("10.128.0.0/24", ENTRY_VERSION);
+    let (mut world, _) = small("10.128.0.0/24");
     add_network(&mut world, "automatic", &[]);
     add_network(&mut world, "chosen", &["192.168.7.0/29"]);
     let before = subnets(&world, "automatic");
@@ -193,7 +193,7 @@ fn a_network_does_not_grow_for_a_task_that_another_one_blocks() {
 
 #[test]
 fn quarantine_alone_does_not_grow_a_network() {
-    let (mut world, _) = small("10.0.0.0/22", ENTRY_VERSION);
+    let (mut world, _) = small("10.0.0.0/22");
     add_network(&mut world, "app", &[]);
     run(&mut world, service("web", 11, &["app"]));
     update(&mut world, service("web", 0, &["app"]), false);
@@ -208,7 +208,7 @@ fn quarantine_alone_does_not_grow_a_network() {
 
 #[test]
 fn vips_grow_a_stack_network_and_a_redeploy_keeps_it() {
-    let (mut world, _) = small("10.0.0.0/22", ENTRY_VERSION);
+    let (mut world, _) = small("10.0.0.0/22");
     let services = (0..8).map(|n| (format!("s{n}"), service(&format!("s{n}"), 0, &["back"])));
     let spec = StackSpec {
         name: "shop".to_owned(),
@@ -228,7 +228,7 @@ fn vips_grow_a_stack_network_and_a_redeploy_keeps_it() {
 
 #[test]
 fn static_ipv6_address_keeps_its_ipv4_address() {
-    let (mut world, _) = small("10.0.0.0/22", ENTRY_VERSION);
+    let (mut world, _) = small("10.0.0.0/22");
     add_network(&mut world, "app", &["fd09::/64"]);
     let mut db = service("db", 1, &["app"]);
     db.task.networks[0].addresses.v6 = "fd09::9".parse().ok();
@@ -243,7 +243,7 @@ fn static_ipv6_address_keeps_its_ipv4_address() {
 
 #[test]
 fn successor_inherits_the_added_subnets_with_their_quarantine() {
-    let (mut world, _) = small("10.0.0.0/22", ENTRY_VERSION);
+    let (mut world, _) = small("10.0.0.0/22");
     add_network(&mut world, "old", &["fd09::/64"]);
     run(&mut world, service("web", 8, &["old"]));
     let before = subnets(&world, "old");
@@ -256,27 +256,8 @@ fn successor_inherits_the_added_subnets_with_their_quarantine() {
 }
 
 #[test]
-fn growth_waits_for_old_managers_and_nodes() {
-    let (mut world, _) = small("10.0.0.0/22", 10);
-    add_network(&mut world, "app", &[]);
-    run(&mut world, service("web", 8, &["app"]));
-    assert!(why(&world, "web").contains("it cannot grow until all managers are upgraded"));
-
-    let (mut world, _) = small("10.0.0.0/22", ENTRY_VERSION);
-    let old = add_node(&mut world, "old", |old| old.model_version = 0);
-    add_network(&mut world, "app", &[]);
-    run(&mut world, service("web", 8, &["app"]));
-    assert!(why(&world, "web").contains("it cannot grow until node \"old\" is upgraded"));
-    let (_, upgraded) = world::node(&mut world.ids, "old");
-    world.open_session(&old, upgraded);
-    world.pass(RETRY);
-    world.run_workers();
-    assert_eq!(running(&world), 8);
-}
-
-#[test]
 fn bridge_network_grows_within_the_limit_of_its_worker() {
-    let (mut world, node) = small("10.0.0.0/16", ENTRY_VERSION);
+    let (mut world, node) = small("10.0.0.0/16");
     let create_bridge = |number: usize| {
         let spec = NetworkSpec {
             driver: NetworkDriver::Bridge,
@@ -311,7 +292,7 @@ fn bridge_network_grows_within_the_limit_of_its_worker() {
 
 #[test]
 fn growth_is_an_event() {
-    let (mut world, node) = small("10.0.0.0/22", ENTRY_VERSION);
+    let (mut world, node) = small("10.0.0.0/22");
     let spec = NetworkSpec {
         driver: NetworkDriver::Bridge,
         node: Some(node.clone()),

@@ -197,19 +197,19 @@ fn worker_reads_the_network_of_its_task_but_cannot_join_it() {
 }
 
 #[test]
-fn wildcard_port_is_published_on_both_families_until_format_18() {
-    let wildcard = Some(std::net::Ipv4Addr::UNSPECIFIED.into());
-    for (version, expect) in [(17, None), (18, wildcard)] {
-        let mut f = Fixture::new();
-        f.world.version = version;
-        let mut spec = container("app", &f.own, 0);
-        spec.ports = vec![PublishedPort {
-            host_ip: wildcard,
-            ..port(80, PortMode::Host)
-        }];
-        let id = f.create(spec);
-        assert_eq!(f.world.view().service(&id).unwrap().spec.ports[0].host_ip, expect);
-    }
+fn a_wildcard_port_keeps_its_family() {
+    let host_ip = Some(std::net::Ipv4Addr::UNSPECIFIED.into());
+    let mut f = Fixture::new();
+    let mut spec = container("app", &f.own, 0);
+    spec.ports = vec![PublishedPort {
+        host_ip,
+        ..port(80, PortMode::Host)
+    }];
+    let id = f.create(spec);
+    assert_eq!(
+        f.world.view().service(&id).unwrap().spec.ports[0].host_ip,
+        host_ip
+    );
 }
 
 #[test]

@@ -2,18 +2,14 @@
 
 use super::data::add_node;
 use super::world::{World, service};
-use shoal_core::{
-    model::*,
-    request::Request,
-    store::{ENTRY_VERSION, format::PREVIOUS_RELEASE},
-};
+use shoal_core::{model::*, request::Request};
 use std::time::Duration;
 
 #[test]
 fn failed_updates_by_hand_do_not_count_against_a_deploy() {
     // More updates than a service keeps revisions.
     for typos in [1, 8] {
-        let mut world = with_releases(ENTRY_VERSION, 2);
+        let mut world = with_releases(2);
         for typo in 0..typos {
             let current = web(&world);
             let mut spec = current.spec.clone();
@@ -35,7 +31,7 @@ fn failed_updates_by_hand_do_not_count_against_a_deploy() {
 
 #[test]
 fn a_failed_release_is_skipped_after_its_tasks_are_gone() {
-    let mut world = with_releases(ENTRY_VERSION, 1);
+    let mut world = with_releases(1);
     deploy(&mut world, 2);
     crash(&mut world);
     let scales = vec![("shop_web".to_owned(), 0)];
@@ -49,7 +45,7 @@ fn a_failed_release_is_skipped_after_its_tasks_are_gone() {
 
 #[test]
 fn a_good_release_stays_good_in_a_later_crash_loop() {
-    let mut world = with_releases(ENTRY_VERSION, 1);
+    let mut world = with_releases(1);
     for _ in 0..8 {
         crash(&mut world);
         while running_task(&world).is_none() {
@@ -64,7 +60,7 @@ fn a_good_release_stays_good_in_a_later_crash_loop() {
 
 #[test]
 fn a_release_that_fails_at_first_becomes_good_once_it_runs() {
-    let mut world = with_releases(ENTRY_VERSION, 1);
+    let mut world = with_releases(1);
     deploy(&mut world, 2);
     crash(&mut world);
     assert_eq!(outcome(&world), Outcome::Failed);
@@ -75,16 +71,60 @@ fn a_release_that_fails_at_first_becomes_good_once_it_runs() {
 }
 
 #[test]
-fn the_format_of_the_last_release_stores_no_outcome_and_still_rolls_back() {
-    let mut world = with_releases(PREVIOUS_RELEASE, 3);
-    assert_eq!(outcome(&world), Outcome::Unproven);
-    assert!(world.view().stack_by_name("shop").unwrap().deployed.is_empty());
-    assert_eq!(roll_back(&mut world), "shop:2");
+fn a_release_that_is_replaced_within_its_monitor_period_counts_once_it_has_started() {
+    for (has_started, expected) in [(true, "shop:2"), (false, "shop:1")] {
+        let mut world = with_releases(1);
+        deploy(&mut world, 2);
+        world.settle();
+        if has_started {
+            world.run_workers();
+        }
+        assert_eq!(outcome(&world), Outcome::Unproven);
+        deploy(&mut world, 3);
+        assert_eq!(roll_back(&mut world), expected);
+    }
+}
+
+#[test]
+fn a_store_without_outcomes_gets_them_from_its_tasks() {
+    for (crashes, expected, target) in [
+        (false, Outcome::Good, "shop:2"),
+        (true, Outcome::Failed, "shop:1"),
+    ] {
+        let mut world = with_releases(1);
+        deploy(&mut world, 2);
+        if crashes {
+            crash(&mut world);
+        } else {
+            outlive_monitor(&mut world);
+        }
+        let stack = Stack::clone(world.view().stack_by_name("shop").unwrap());
+        let revision = Revision::clone(world.view().revision(&web(&world).revision_key()).unwrap());
+        let without_outcome = Revision {
+            outcome: Outcome::Unproven,
+            ..revision
+        };
+        let without_revisions = Stack {
+            deployed: Default::default(),
+            deployed_at: Some(stack.deploy_time()),
+            ..stack.clone()
+        };
+        world.apply(vec![without_outcome.into(), without_revisions.into()]);
+
+        assert_eq!(world.migrate(), 2);
+        assert_eq!(world.migrate(), 0);
+        let migrated = world.view().stack_by_name("shop").unwrap();
+        assert_eq!(migrated.deployed, stack.deployed);
+        assert_eq!(migrated.deploy_time(), stack.deploy_time());
+        assert_eq!(outcome(&world), expected);
+        deploy(&mut world, 3);
+        assert_eq!(roll_back(&mut world), target);
+    }
 }
 
 /// Returns a cluster on which the releases from 1 to `count` have run.
-fn with_releases(version: u32, count: u32) -> World {
-    let mut world = World::of_version(1, &AddressPools::default(), version);
+fn with_releases(count: u32) -> World {
+    let mut world = World::new(1);
     add_node(&mut world, "n1");
     for release in 1..=count {
         deploy(&mut world, release);

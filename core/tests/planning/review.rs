@@ -131,6 +131,7 @@ fn a_gate_refuses_a_loss_until_it_is_accepted() {
     codes(&mut world, &without_backups(|_| {}));
     let gated = |subject: &str| Request::Gated {
         gate: Gate {
+            client_format: None,
             refuses: Some(Level::Loss),
             accepted: [("data-unmounted".to_owned(), subject.to_owned())].into(),
         },

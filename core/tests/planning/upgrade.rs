@@ -1,4 +1,4 @@
-//! Tests of rolling manager upgrades: a new feature is stored only once every manager supports it.
+//! Tests of rolling manager upgrades: which releases may take part, and when an upgrade is finalised.
 
 use super::world::{self, World};
 use shoal_core::{
@@ -6,128 +6,13 @@ use shoal_core::{
     plan::upgrade,
     report::explain,
     request::Request,
+    review::Gate,
     store::{ENTRY_VERSION, format::PREVIOUS_RELEASE},
 };
 
 #[test]
-fn volume_nodes_are_recorded_after_last_upgrade() {
-    let mut world = World::of_version(1, &AddressPools::default(), 4);
-    let (node, description) = world::node(&mut world.ids, "n1");
-    let id = node.id.clone();
-    world.add_node(node, description);
-    let mut spec = world::service("db", Mode::Replicated { replicas: 1 });
-    spec.task.container.mounts.push(Mount {
-        source: MountSource::volume(Some("data".to_owned()), false),
-        target: "/data".to_owned(),
-        read_only: false,
-    });
-    world.request(&Request::CreateService { spec }).unwrap();
-    world.run_workers();
-    let found = |world: &World| {
-        let view = world.view();
-        let reported = view.node(&id).unwrap().description.clone().unwrap().volumes;
-        let remembered = view.service_by_name("db").unwrap().volume_nodes.clone();
-        (
-            reported.len(),
-            remembered.into_values().map(|at| at.node).collect::<Vec<_>>(),
-        )
-    };
-    assert_eq!(found(&world), (0, Vec::new()));
-
-    world.version = ENTRY_VERSION;
-    let mut spec = world.view().node(&id).unwrap().spec.clone();
-    spec.labels.insert("upgraded".to_owned(), String::new());
-    let version = world.view().node(&id).unwrap().meta.version;
-    let reference = id.to_string();
-    let request = Request::UpdateNode {
-        reference,
-        version,
-        spec,
-    };
-    world.request(&request).unwrap();
-    world.heartbeats();
-    world.settle();
-    assert_eq!(found(&world), (1, vec![id.clone()]));
-}
-
-#[test]
-fn newer_options_need_every_manager() {
-    let options: [fn(&mut TaskSpec); 5] = [
-        |task| {
-            task.container.pre_stop.push(Hook {
-                command: vec!["/bin/flush".to_owned()],
-                ..Hook::default()
-            });
-        },
-        |task| task.container.pid_service = Some("web".to_owned()),
-        |task| task.container.block_io.weight = Some(100),
-        |task| task.container.mac_address = "02:42:ac:11:00:02".parse().ok(),
-        |task| {
-            task.container.mounts.push(Mount {
-                source: MountSource::Image {
-                    image: "site:1".to_owned(),
-                    digest: None,
-                    subpath: None,
-                },
-                target: "/srv".to_owned(),
-                read_only: true,
-            });
-        },
-    ];
-    for option in options {
-        let mut world = World::of_version(1, &AddressPools::default(), 5);
-        let web = world::service("web", Mode::Replicated { replicas: 1 });
-        world.request(&Request::CreateService { spec: web }).unwrap();
-        let mut spec = world::service("app", Mode::Replicated { replicas: 1 });
-        option(&mut spec.task);
-        let request = Request::CreateService { spec };
-        let rejection = world.request(&request).unwrap_err();
-        assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
-        world.version = ENTRY_VERSION;
-        world.request(&request).unwrap();
-    }
-}
-
-#[test]
-fn sctp_ports_need_every_manager() {
-    let mut world = World::of_version(1, &AddressPools::default(), 9);
-    let mut spec = world::service("hss", Mode::Replicated { replicas: 1 });
-    spec.ports.push(PublishedPort {
-        target: 3868,
-        published: 3868,
-        published_last: 0,
-        protocol: Protocol::Sctp,
-        mode: PortMode::Ingress,
-        host_ip: None,
-    });
-    let request = Request::CreateService { spec };
-    let rejection = world.request(&request).unwrap_err();
-    assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
-    world.version = ENTRY_VERSION;
-    world.request(&request).unwrap();
-}
-
-#[test]
-fn per_node_network_options_need_every_manager() {
-    let mut world = World::of_version(1, &AddressPools::default(), 9);
-    let (node, description) = world::node(&mut world.ids, "n1");
-    let options = [("parent".to_owned(), "eth0".to_owned())].into();
-    let spec = NetworkSpec {
-        name: "back".to_owned(),
-        node_options: [(node.id.to_string(), options)].into(),
-        ..NetworkSpec::default()
-    };
-    world.add_node(node, description);
-    let request = Request::CreateNetwork { spec };
-    let rejection = world.request(&request).unwrap_err();
-    assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
-    world.version = 10;
-    world.request(&request).unwrap();
-}
-
-#[test]
-fn encrypted_networks_need_every_manager_and_the_nodes_that_run_their_tasks() {
-    let mut world = World::of_version(1, &AddressPools::default(), 8);
+fn encrypted_networks_need_a_key_on_the_nodes_that_run_their_tasks() {
+    let mut world = World::new(1);
     for (name, key) in [("old", None), ("new", Some(PublicKey([7; 32])))] {
         let (node, mut description) = world::node(&mut world.ids, name);
         description.encryption = key.map(|key| NodeEncryption {
@@ -144,10 +29,6 @@ fn encrypted_networks_need_every_manager_and_the_nodes_that_run_their_tasks() {
             ..NetworkSpec::default()
         },
     };
-    let rejection = world.request(&request).unwrap_err();
-    assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
-
-    world.version = ENTRY_VERSION;
     world.request(&request).unwrap();
     world.heartbeats();
     world.settle();
@@ -193,60 +74,6 @@ fn bind(recursive: BindRecursive, propagation: Propagation, read_only: bool) -> 
 }
 
 #[test]
-fn seccomp_profiles_and_submount_choices_need_every_manager_and_an_upgraded_worker() {
-    let changes: [fn(&mut ContainerSpec); 2] = [
-        |container| container.seccomp_profile = Some(PROFILE.to_owned()),
-        |container| container.mounts = vec![bind(BindRecursive::Disabled, Propagation::Private, false)],
-    ];
-    for change in changes {
-        for mode in [Mode::Replicated { replicas: 1 }, Mode::Global] {
-            let mut world = World::of_version(1, &AddressPools::default(), 10);
-            for (name, model_version) in [("old", 0), ("new", ENTRY_VERSION)] {
-                let (node, description) = world::node(&mut world.ids, name);
-                world.add_node(
-                    node,
-                    NodeDescription {
-                        model_version,
-                        ..description
-                    },
-                );
-            }
-            world.settle();
-            let stored = world.view().nodes().filter_map(|node| node.description.as_ref());
-            assert_eq!(
-                stored.map(|it| it.model_version).max(),
-                Some(0),
-                "older managers would drop it"
-            );
-            let create = |name: &str| {
-                let mut spec = world::service(name, mode);
-                spec.task.placement.constraints = vec![format!("node.hostname=={name}")];
-                change(&mut spec.task.container);
-                Request::CreateService { spec }
-            };
-            let rejection = world.request(&create("new")).unwrap_err();
-            assert_eq!(rejection.hint.as_deref(), Some("upgrade all managers first"));
-
-            world.version = ENTRY_VERSION;
-            world.request(&create("new")).unwrap();
-            world.request(&create("old")).unwrap();
-            world.heartbeats();
-            world.settle();
-            world.run_workers();
-            let view = world.view();
-            let why = |name| explain::service(view, view.service_by_name(name).unwrap(), world.now);
-            assert_eq!((why("new").running, why("old").running), (1, 0), "{mode:?}");
-            let detail: String = why("old")
-                .reasons
-                .into_iter()
-                .map(|reason| reason.detail)
-                .collect();
-            assert!(detail.contains("Shoal must be upgraded"), "{mode:?}: {detail}");
-        }
-    }
-}
-
-#[test]
 fn managers_check_seccomp_profiles_and_submount_choices() {
     let rejection = |change: fn(&mut ContainerSpec)| {
         let mut spec = world::service("web", Mode::Global);
@@ -266,20 +93,6 @@ fn managers_check_seccomp_profiles_and_submount_choices() {
     let slave = rejection(|it| it.mounts = vec![bind(BindRecursive::Readonly, Propagation::Slave, true)]);
     for found in [writable, slave] {
         assert!(found.contains("needs a read-only bind"), "{found}");
-    }
-}
-
-#[test]
-fn volume_drivers_are_stored_from_format_14() {
-    for (version, expected) in [(13, 0), (14, 1)] {
-        let mut world = World::of_version(1, &AddressPools::default(), version);
-        let (node, mut description) = world::node(&mut world.ids, "n1");
-        description.volume_drivers.insert("rclone".to_owned());
-        let id = node.id.clone();
-        world.add_node(node, description);
-        world.settle();
-        let stored = world.view().node(&id).unwrap().description.as_ref().unwrap();
-        assert_eq!(stored.volume_drivers.len(), expected);
     }
 }
 
@@ -360,4 +173,67 @@ fn an_old_node_becomes_a_manager_only_until_the_upgrade_is_finalized() {
             assert_eq!(hint.as_deref(), (!is_accepted).then_some("upgrade it first"));
         }
     }
+}
+
+#[test]
+fn a_node_before_the_previous_release_never_becomes_a_manager() {
+    let mut world = World::of_version(1, &AddressPools::default(), PREVIOUS_RELEASE);
+    let (mut node, description) = world::node(&mut world.ids, "old");
+    node.spec.role = Role::Manager;
+    let id = node.id.clone();
+    world.add_node(node, description);
+    let announce = Request::Announce {
+        node: id,
+        manager: ManagerStatus {
+            raft_id: 7,
+            address: "10.0.0.7:2377".to_owned(),
+            entry_version: PREVIOUS_RELEASE - 1,
+        },
+        key_digest: [0; 32],
+    };
+    let message = world.request(&announce).unwrap_err().message;
+    assert!(message.contains("upgrade every node to 0.4 first"), "{message}");
+}
+
+#[test]
+fn a_write_is_refused_if_it_drops_a_setting_that_its_client_cannot_know() {
+    let mut world = World::new(1);
+    let plain = world::service("web", Mode::Replicated { replicas: 0 });
+    let mut private = plain.clone();
+    private.task.container.user_namespace = Some(UserNamespace::Private);
+    let deploy = |spec: &ServiceSpec| Request::DeployStack {
+        spec: StackSpec {
+            name: "shop".to_owned(),
+            services: [("web".to_owned(), spec.clone())].into(),
+            ..StackSpec::default()
+        },
+        prune: true,
+    };
+    let by_client = |format, request| Request::Gated {
+        gate: Gate::of_client(format),
+        request: Box::new(request),
+    };
+    world.request(&deploy(&private)).unwrap();
+    let stored = Service::clone(world.view().service_by_name("shop_web").unwrap());
+    let mut echoed = stored.spec.clone();
+    echoed.task.container.user_namespace = None;
+    let update = Request::UpdateService {
+        reference: "shop_web".to_owned(),
+        version: stored.meta.version,
+        spec: echoed,
+        force: false,
+    };
+    for request in [update, deploy(&plain)] {
+        let rejection = world.request(&by_client(0, request)).unwrap_err();
+        assert_eq!(rejection.hint.as_deref(), Some("upgrade the client"));
+        assert!(rejection.message.contains("userns_mode"), "{rejection}");
+    }
+
+    private.task.container.image = "next".to_owned();
+    world.request(&by_client(0, deploy(&private))).unwrap();
+    world
+        .request(&by_client(PREVIOUS_RELEASE, deploy(&plain)))
+        .unwrap();
+    let service = world.view().service_by_name("shop_web").unwrap();
+    assert_eq!(service.spec.task.container.user_namespace, None);
 }

@@ -155,6 +155,20 @@ impl World {
         self.apply(others.collect());
     }
 
+    /// Migrates the store as a new leader does, and returns the number of changes.
+    pub(crate) fn migrate(&mut self) -> usize {
+        let wall = self.wall();
+        let mut ctx = RequestContext {
+            ids: &mut self.ids,
+            now: self.now,
+            table_progress: self.planner.table_progress(self.store.view(), self.now),
+            wall,
+            version: self.version,
+        };
+        let changes = request::migrate(self.store.view(), &mut ctx);
+        self.apply(changes).len()
+    }
+
     pub(crate) fn view(&self) -> &StoreView {
         self.store.view()
     }
@@ -177,7 +191,7 @@ impl World {
                     "in format {version}"
                 );
                 assert!(
-                    format::required(object) <= version,
+                    format::required(object) <= version.max(format::PREVIOUS_RELEASE),
                     "{object:?} in format {version}"
                 );
             }

@@ -196,6 +196,8 @@ impl StateMachine {
         if leading.drain_to.is_some_and(|to| self.store.view().index() >= to) {
             leading.drain_to = None;
             leading.overlay = self.store.snapshot();
+            // The entry that failed may have been the migration.
+            self.is_migrated = false;
             self.planning.replan(&leading.overlay, leading.cluster_time(now));
         }
     }

@@ -1,13 +1,14 @@
-//! Selects the entry format that a leader writes, and finalises an upgrade.
+//! Selects the entry format that a leader writes, raises an older store, and finalises an upgrade.
 //!
 //! The store records the newest supported format on each manager's node. It also records the newest format
 //! applied so far, so the cluster never returns to an older one. `shoal_core::plan::upgrade` decides when it moves on.
 
 use super::{Leadership, Now, StateMachine, propose::Origin};
 use shoal_core::{
+    model::Node,
     plan::upgrade,
-    request::Request,
-    store::{ENTRY_VERSION, OLDEST_VERSION, StoreView, format},
+    request::{self, Request, RequestContext, rejection::Rejection},
+    store::{ENTRY_VERSION, StoreView, format::PREVIOUS_RELEASE},
 };
 use std::time::Duration;
 
@@ -18,11 +19,55 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(600);
 impl StateMachine {
     /// Returns the format for an entry that is planned against `view`, for `request` or else for the planner.
     pub(crate) fn entry_version(&self, view: &StoreView, request: Option<&Request>) -> u32 {
-        let supported = self.supported_version(view);
-        match upgrade::is_pending(view) && !request.is_some_and(Request::finalizes_upgrade) {
-            true => supported.min(format::PREVIOUS_RELEASE),
-            false => supported,
+        if self.check_managers(view).is_err() {
+            view.version()
+        } else if upgrade::is_pending(view) && !request.is_some_and(Request::finalizes_upgrade) {
+            PREVIOUS_RELEASE
+        } else {
+            self.supported_version(view)
         }
+    }
+
+    /// Rejects an older store while another manager could not read it once it is raised.
+    pub(crate) fn check_managers(&self, view: &StoreView) -> Result<(), Rejection> {
+        let is_own = |node: &Node| {
+            node.manager
+                .as_ref()
+                .is_some_and(|manager| manager.raft_id == self.raft_id())
+        };
+        upgrade::check_managers(view, is_own)
+    }
+
+    /// Raises an older store to the previous release's format, and completes the objects that older formats have stored.
+    /// Returns whether the leader may plan.
+    pub(crate) fn migrate(&mut self, now: Now) -> bool {
+        let Leadership::Leading(leading) = &self.leadership else {
+            return true;
+        };
+        if self.is_migrated {
+            return true;
+        }
+        let view = leading.overlay.clone();
+        if !self.may_propose() || self.check_managers(&view).is_err() {
+            return false;
+        }
+        let at = leading.cluster_time(now);
+        let version = self.entry_version(&view, None);
+        let mut ctx = RequestContext {
+            ids: &mut self.config.ids,
+            now: at,
+            table_progress: self.planning.dropped(&view, at),
+            wall: now.wall,
+            version,
+        };
+        let changes = request::migrate(&view, &mut ctx);
+        if changes.is_empty() && view.cluster().is_some() && view.version() < version {
+            self.propose_empty(version, now);
+        }
+        // The planner must observe these changes like a user's.
+        self.propose_split(changes, Origin::User, now);
+        self.is_migrated = true;
+        true
     }
 
     /// Finalises a pending upgrade if all nodes have run this release for long enough, or records the time that has passed.
@@ -38,9 +83,13 @@ impl StateMachine {
         } else {
             return;
         };
-        if self.may_propose()
-            && let Some(encoded) = self.encode(None, Vec::new(), version, now)
-        {
+        if self.may_propose() {
+            self.propose_empty(version, now);
+        }
+    }
+
+    fn propose_empty(&mut self, version: u32, now: Now) {
+        if let Some(encoded) = self.encode(None, Vec::new(), version, now) {
             self.propose_encoded(encoded, Vec::new(), Origin::Planner);
         }
     }
@@ -55,16 +104,13 @@ impl StateMachine {
         oldest
             .unwrap_or(ENTRY_VERSION)
             .min(self.config.newest_format)
-            .clamp(view.version(), ENTRY_VERSION)
+            .clamp(PREVIOUS_RELEASE, ENTRY_VERSION)
     }
 }
 
-/// Returns the newest format that a member supports, or the oldest format if the member has not announced
-/// one.
+/// Returns the newest format that a member supports, or 0 if it has not announced one.
 fn member_version(view: &StoreView, raft_id: u64) -> u32 {
     let managers = view.managers().filter_map(|node| node.manager.as_ref());
     let manager = managers.into_iter().find(|manager| manager.raft_id == raft_id);
-    manager.map_or(OLDEST_VERSION, |manager| {
-        manager.entry_version.max(OLDEST_VERSION)
-    })
+    manager.map_or(0, |manager| manager.entry_version)
 }

@@ -74,6 +74,8 @@ pub struct StateMachine {
     leadership: Leadership,
     requests: RequestQueue,
     backlog: turns::Backlog,
+    /// Whether this leader has proposed the migration of the store, which precedes all its plans.
+    is_migrated: bool,
     is_congested: bool,
     reports: ReportTickets,
     sessions: OpenSessions,
@@ -133,6 +135,7 @@ impl StateMachine {
             leadership: Leadership::None,
             requests: RequestQueue::default(),
             backlog: turns::Backlog::None,
+            is_migrated: false,
             is_congested: false,
             reports: ReportTickets::default(),
             digests: apply::Digests::default(),
@@ -401,6 +404,7 @@ impl StateMachine {
             self.planning.lead(view, at);
         }
         self.leadership = Leadership::Leading(Box::new(leading));
+        self.is_migrated = false;
         self.suspect_predecessor(now);
         for (node, description) in self.sessions.alive(self.heartbeat_period(), now) {
             let description = Box::new(description);

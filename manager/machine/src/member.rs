@@ -223,8 +223,7 @@ impl RaftMember {
             && message.term >= self.term();
         let conflicts = |index: u64| {
             let local_term = self.node.raft.raft_log.term(index);
-            // A term of 0 means unknown and is not a conflict: a leader of an older release omits the term,
-            // and the local log may have compacted the entry.
+            // A term of 0 means unknown and is not a conflict: either log may have compacted the entry.
             message.log_term != 0
                 && local_term.is_ok_and(|local_term| local_term != 0 && local_term != message.log_term)
         };

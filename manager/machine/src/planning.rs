@@ -11,7 +11,7 @@ use shoal_core::{
         planner::{Plan, Planner, PlannerInput, PlannerInputError, TurnContext},
     },
     request::{self, Request, RequestContext, Response, rejection::Rejection},
-    store::{Change, Event, OLDEST_VERSION, StoreView},
+    store::{Change, Event, StoreView},
 };
 use std::fmt;
 
@@ -64,8 +64,6 @@ pub trait Planning: fmt::Debug + Send {
 #[derive(Debug, Default)]
 pub struct CorePlanning {
     planner: Planner,
-    /// Whether to upgrade objects stored by older versions. Done once after becoming leader.
-    upgrading: bool,
 }
 
 impl CorePlanning {
@@ -76,13 +74,10 @@ impl CorePlanning {
 
 impl Planning for CorePlanning {
     fn lead(&mut self, view: &StoreView, now: Timestamp) {
-        self.upgrading = true;
         self.planner.lead(view, now);
     }
 
     fn replan(&mut self, view: &StoreView, now: Timestamp) {
-        // Repeat the upgrade of old objects, since the plan that failed may have contained it.
-        self.upgrading = true;
         self.planner.replan(view, now);
     }
 
@@ -117,26 +112,10 @@ impl Planning for CorePlanning {
     }
 
     fn has_work(&self) -> bool {
-        self.upgrading || self.planner.has_work()
+        self.planner.has_work()
     }
 
     fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan {
-        if std::mem::take(&mut self.upgrading) {
-            let mut request = RequestContext {
-                ids: &mut *ctx.ids,
-                now: ctx.now,
-                table_progress: self.planner.table_progress(view, ctx.now),
-                wall: ctx.wall,
-                version: OLDEST_VERSION,
-            };
-            let changes = request::upgrade(view, &mut request);
-            if !changes.is_empty() {
-                return Plan {
-                    changes,
-                    ..Plan::default()
-                };
-            }
-        }
         self.planner.turn(view, ctx)
     }
 

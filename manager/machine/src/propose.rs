@@ -117,6 +117,15 @@ impl StateMachine {
             self.reply_after_in_flight(token, Err(error));
             return;
         }
+        if !self.is_migrated && !matches!(*request, Request::Announce { .. }) {
+            let refusal = self.check_managers(&leading.overlay).err();
+            let leader = self.member.leader();
+            self.reply_after_in_flight(
+                token,
+                Err(refusal.map_or(ProposeError::NotLeader { leader }, Into::into)),
+            );
+            return;
+        }
         let version = self.entry_version(&leading.overlay, Some(&request));
         let finalizes = request.finalizes_upgrade() && upgrade::is_pending(&leading.overlay);
         let mut ctx = RequestContext {
@@ -214,7 +223,7 @@ impl StateMachine {
             self.planning.observe(&leading.overlay, &events);
         }
         if was_pending && leading.overlay.version() > version {
-            // Store the outcomes, and the parts of the nodes' reports, that the old format left out.
+            // Store the facts that the old format left out.
             self.planning.replan(&leading.overlay, at);
         }
         let early = self.config.bugs.has(Bug::AnsweredBeforeCommit);

@@ -26,6 +26,10 @@ pub(crate) enum Backlog {
 
 impl StateMachine {
     pub(crate) fn run_leader_work(&mut self, now: Now) {
+        if !self.migrate(now) {
+            // Only the announcements of managers get through, which can end this state.
+            return self.propose_requests(now);
+        }
         self.advance_upgrade(now);
         self.propose_requests(now);
         if !self.backlog_yields(now) {
@@ -91,7 +95,7 @@ impl StateMachine {
                 budget: self.config.turn_steps,
             };
             let plan = self.planning.turn(&leading.overlay, ctx);
-            self.propose_system(plan.changes, now);
+            self.propose_split(plan.changes, Origin::Planner, now);
             self.reports_planned(&plan.reports_taken);
             if plan.more {
                 self.backlog = Backlog::Paused { since: None };
@@ -101,8 +105,8 @@ impl StateMachine {
         }
     }
 
-    /// Proposes the planner's changes, split into as many entries as their size requires.
-    fn propose_system(&mut self, changes: Vec<Change>, now: Now) {
+    /// Proposes changes, split into as many entries as their size requires.
+    pub(crate) fn propose_split(&mut self, changes: Vec<Change>, origin: Origin, now: Now) {
         let Leadership::Leading(leading) = &self.leadership else {
             return;
         };
@@ -122,7 +126,7 @@ impl StateMachine {
                 pieces.push(tail);
                 pieces.push(piece);
             } else {
-                self.propose_encoded(encoded, Vec::new(), Origin::Planner);
+                self.propose_encoded(encoded, Vec::new(), origin);
             }
         }
     }

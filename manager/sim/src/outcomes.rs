@@ -58,7 +58,7 @@ pub(crate) fn check_restore(view: &StoreView, event: &Event) -> Result<(), Strin
         let is_listed = problems
             .iter()
             .any(|problem| problem.kind == "migration-outdated");
-        let can_be_listed = view.version() >= format::OUTCOMES && service.removal.is_none();
+        let can_be_listed = service.removal.is_none();
         if !new.error.contains(name) || is_listed != can_be_listed {
             return Err(format!(
                 "the restore {} does not outdate the migration {name}",
@@ -86,12 +86,7 @@ pub(crate) fn check_converged(view: &StoreView, service: &Service) -> Result<(),
             == (service.revision, DesiredState::Running, TaskState::Running)
             && age > Some(service.spec.update.monitor.saturating_add(MARGIN))
     });
-    match view.version() >= format::OUTCOMES
-        && is_server
-        && is_rolled_out
-        && has_lasted
-        && !is_good(view, service)
-    {
+    match is_server && is_rolled_out && has_lasted && !is_good(view, service) {
         true => Err(format!(
             "revision {} of {} has run, but is not good",
             service.revision, service.spec.name

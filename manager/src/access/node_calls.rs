@@ -38,17 +38,6 @@ pub(super) fn check(scope: &CallScope, view: &StoreView, path: &str, message: &[
                     if !it.stack.is_empty()
                         && scope.rights().is_some_and(|rights| rights.has_stack(&it.stack)) =>
                 {
-                    // An earlier release would ignore the stack.
-                    if view
-                        .nodes()
-                        .filter_map(|it| it.description.as_ref())
-                        .any(|it| it.model_version < format::SITES)
-                    {
-                        return Err(status(Details::new(
-                            ErrorCode::Forbidden,
-                            "operators can build once all nodes are upgraded",
-                        )));
-                    }
                     it.references
                         .iter()
                         .all(|name| built_stack(name) == Some(&it.stack))

@@ -263,7 +263,7 @@ fn revoked(view: &StoreView, prefix: &str) -> Option<String> {
 
 fn service_changes(view: &StoreView, request: &v1::UpdateServiceRequest) -> Option<String> {
     let old = &resolve::service(view, &request.reference).ok()?.spec;
-    let mut new = request.completed_spec(old).ok()?;
+    let mut new = shoal_core::model::ServiceSpec::try_from(request.spec.clone()?).ok()?;
     // The leader has not resolved the image yet.
     new.task
         .container

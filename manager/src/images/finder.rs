@@ -187,9 +187,9 @@ impl ImageFinder {
             .query_nodes(reference, Some(self.nodes.own()), MAX_NODES_QUERIED)
             .await;
         let view = self.view();
-        let (accepted, others): (Vec<_>, Vec<_>) = responses.into_iter().partition(|(node, found)| {
-            view.version() < format::TRUST || accepts_image(&view, node, reference, &found.digest)
-        });
+        let (accepted, others): (Vec<_>, Vec<_>) = responses
+            .into_iter()
+            .partition(|(node, found)| accepts_image(&view, node, reference, &found.digest));
         if let Some((node, _)) = others.iter().find(|it| !it.1.pulled)
             && accepted.iter().all(|it| it.1.pulled)
         {

@@ -154,11 +154,7 @@ impl ClusterBackups {
         if trigger == Trigger::Schedule && history.would_supersede(&listed) {
             return Err(BackupError::EarlierCluster);
         }
-        // A manager without histories writes generation 0. If it became the leader, a higher one would stay the newest for good.
-        let generation = match self.handle.view().version() < shoal_core::store::format::DATA_IDENTITIES {
-            true => 0,
-            false => history.next_generation(&listed, now),
-        };
+        let generation = history.next_generation(&listed, now);
         let cluster_id = self.handle.view().cluster().map(|cluster| cluster.id.to_string());
         let (staged, password) = (self.stage().await?, repository.password.clone());
         let staged = blocking(move || staged.write_state_file(&password).map(|()| staged)).await?;

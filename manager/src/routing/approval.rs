@@ -84,8 +84,7 @@ impl ImageNames {
 impl Router {
     pub(super) async fn route_and_approve(self, mut request: Request<Body>) -> Response<Body> {
         let headers = request.headers().clone();
-        let worker = self.0.nodes.named_worker(&headers).await;
-        let Some(worker) = worker.filter(|_| self.0.handle.view().version() >= format::TRUST) else {
+        let Some(worker) = self.0.nodes.named_worker(&headers).await else {
             return self.0.nodes.route(request).await;
         };
         let message = peek_message(request.body_mut()).await;

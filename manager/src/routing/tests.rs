@@ -59,6 +59,7 @@ async fn run_worker(channel: Channel) {
         api_version: 1,
         description: Some(v1::NodeDescription {
             hostname: "one".to_owned(),
+            model_version: shoal_core::store::ENTRY_VERSION,
             ..v1::NodeDescription::default()
         }),
         ..v1::Hello::default()

@@ -79,10 +79,6 @@ impl VolumesService {
     }
 
     async fn set_pinned(&self, request: v1::PinBackupRequest, pinned: bool) -> RpcResult<v1::Backup> {
-        let version = self.handle.view().version();
-        if version < format::DATA_IDENTITIES {
-            return Err(refusal_status(upgrade::unsupported(version, "pins")));
-        }
         let named = self.resolve_repository(&request.repository.unwrap_or_default())?;
         let backup = self.changeable_backup(&named, &request.backup).await?;
         self.on_repository(

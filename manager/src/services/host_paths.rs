@@ -54,7 +54,7 @@ impl HostPaths for HostPathsService {
             status(Details::new(ErrorCode::NotFound, message))
         })?;
         // A worker must not probe other nodes for paths of its own choice.
-        if view.version() >= format::HOST_PATHS && !is_node_scoped(&view, task) {
+        if !is_node_scoped(&view, task) {
             self.refresh_paths(&view, task).await?;
         }
         let view = self.handle.view();
@@ -94,7 +94,7 @@ impl HostPathsService {
         let view = self.handle.view();
         paths.retain(|path| path.len() <= MAX_HOST_PATH_BYTES);
         paths.truncate(MAX_HOST_PATHS);
-        if paths.is_empty() || view.node_count() == 1 || view.version() < format::HOST_PATHS {
+        if paths.is_empty() || view.node_count() == 1 {
             return;
         }
         let nodes = view

@@ -258,10 +258,7 @@ impl RoutingService {
         let problems = nodes.iter().filter_map(|id| {
             let node = view.node(id)?;
             let description = node.description.as_ref()?;
-            let problem = match description.model_version {
-                ..format::ROUTES => "its version of Shoal serves no routes; upgrade it".to_owned(),
-                _ => problems::of_proxy(view, node, &reports.get(id)?.problem).join("; "),
-            };
+            let problem = problems::of_proxy(view, node, &reports.get(id)?.problem).join("; ");
             (!problem.is_empty()).then(|| format!("node {}: {problem}", description.hostname))
         });
         let broken = routes::all(view).filter(|(_, route)| routes::lacks_auth_service(view, route));

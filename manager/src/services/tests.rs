@@ -72,6 +72,7 @@ struct Session {
 fn description(hostname: &str) -> v1::NodeDescription {
     v1::NodeDescription {
         hostname: hostname.to_owned(),
+        model_version: shoal_core::store::ENTRY_VERSION,
         os: "linux".to_owned(),
         arch: "amd64".to_owned(),
         resources: Some(v1::Resources {

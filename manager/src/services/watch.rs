@@ -175,7 +175,7 @@ impl WatchFilter {
             | Object::ClusterVolume(_)
             | Object::VolumeOperation(_) => None,
         };
-        // Older clients cannot decode the kinds from users on, so these are sent only on request.
+        // The kinds from users on are sent only on request.
         let is_default = self.kinds.is_empty() && object.kind() < ObjectKind::User;
         (is_default || self.kinds.contains(&object.kind()))
             && within(&self.services, service)

@@ -1,12 +1,11 @@
-//! Tests that the leader writes the entry format supported by the oldest member, and keeps the last release's until
-//! the upgrade is finalised.
+//! Tests that the leader keeps the previous release's entry format until the upgrade is finalised.
 
 use super::lab::Lab;
 use shoal_core::{
     model::{ManagerStatus, NodeDescription, NodeId, NodeState},
     plan::upgrade::FINALIZE_AFTER,
     request::Request,
-    store::{ENTRY_VERSION, OLDEST_VERSION, format::PREVIOUS_RELEASE},
+    store::{ENTRY_VERSION, format::PREVIOUS_RELEASE},
 };
 use shoal_machine::{Input, MemberChange, ProposeError};
 use std::time::Duration;
@@ -68,33 +67,6 @@ fn versions(lab: &mut Lab) -> [u32; 3] {
 fn sole_member_writes_newest_format() {
     let lab = Lab::bootstrapped();
     assert_eq!(lab.machine(1).view().version(), ENTRY_VERSION);
-}
-
-#[test]
-fn writes_format_of_oldest_member() {
-    for (versions, expected) in [
-        // The third member has not announced its version.
-        (vec![ENTRY_VERSION, ENTRY_VERSION], OLDEST_VERSION),
-        (vec![ENTRY_VERSION, ENTRY_VERSION, OLDEST_VERSION], OLDEST_VERSION),
-        (
-            vec![ENTRY_VERSION, ENTRY_VERSION, ENTRY_VERSION],
-            PREVIOUS_RELEASE,
-        ),
-        (
-            vec![ENTRY_VERSION, ENTRY_VERSION, ENTRY_VERSION + 1],
-            PREVIOUS_RELEASE,
-        ),
-    ] {
-        let mut lab = Lab::bootstrapped_with_three();
-        let leader = lab.leader().unwrap();
-        for (offset, version) in (0..).zip(&versions) {
-            // Announce the leader's version first, so that the member left unannounced is a follower. The
-            // leader always knows its own.
-            lab.announce(leader, 1 + (leader - 1 + offset) % 3, *version);
-        }
-        lab.fill(leader, 1);
-        assert_eq!(lab.machine(leader).view().version(), expected, "{versions:?}");
-    }
 }
 
 #[test]

@@ -23,8 +23,6 @@ pub(crate) async fn ensure(app: &App) -> Result<(), ApiError> {
     }
     let rpc = v1::InitRequest {
         implicit: true,
-        // A daemon of an earlier release ignores `implicit`, and must not listen on all addresses either.
-        listen_address: "127.0.0.1:0".to_owned(),
         ..v1::InitRequest::default()
     };
     app.shoald.bootstrap().init(rpc).await?;

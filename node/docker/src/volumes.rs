@@ -51,7 +51,7 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut volumes = list_with_users(&app).await?;
     volumes.retain(|volume| {
         dangling.is_none_or(|dangling| dangling == is_unused(volume))
-            && filters.any("driver", |driver| driver == self::driver(volume))
+            && filters.any("driver", |driver| driver == volume.driver)
             && filters.any("name", |part| volume.name.contains(part))
             && filters.labels(&labels(volume))
     });
@@ -84,14 +84,6 @@ fn is_unused(volume: &v1::Volume) -> bool {
     volume.containers == 0 && volume.users.is_empty()
 }
 
-/// Returns the driver name. Older daemons omit it because they only have `local`.
-pub(crate) fn driver(volume: &v1::Volume) -> &str {
-    match volume.driver.as_str() {
-        "" => "local",
-        driver => driver,
-    }
-}
-
 /// Returns a volume's labels, including the one by which Docker marks anonymous volumes.
 fn labels(volume: &v1::Volume) -> std::collections::BTreeMap<String, String> {
     let mut labels = volume.labels.clone();
@@ -104,7 +96,7 @@ fn labels(volume: &v1::Volume) -> std::collections::BTreeMap<String, String> {
 pub(crate) fn details(volume: &v1::Volume) -> Value {
     json!({
         "CreatedAt": rfc3339(volume.created_at),
-        "Driver": driver(volume),
+        "Driver": volume.driver,
         "Labels": Some(labels(volume)).filter(|labels| !labels.is_empty()),
         "Mountpoint": volume.path,
         "Name": volume.name,

@@ -36,9 +36,6 @@ impl Roles {
             .await
         {
             Ok(response) => Ok(response.into_inner()),
-            // The manager runs an older release without this call. Certificates cannot be revoked while such
-            // a manager is in the cluster, so this one is not revoked.
-            Err(error) if error.code() == Code::Unimplemented => Ok(v1::CheckCertificateResponse::default()),
             Err(error) => {
                 managers.avoid(&connection.address);
                 Err(error)

@@ -134,9 +134,6 @@ pub(super) async fn fetch_export(managers: &Managers) -> Result<v1::NodeContaine
             .map_err(ExportError::Unavailable)?;
         match client.export_containers(v1::ExportContainersRequest {}).await {
             Ok(response) => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Err(ExportError::Rejected(describe(&status)))
-            }
             Err(status) => Err(ExportError::Unavailable(describe(&status))),
         }
     };

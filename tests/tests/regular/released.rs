@@ -1,8 +1,9 @@
 //! State directories of past releases load completely: services, tasks, networks, images, volumes and containers.
 //!
 //! `tests/data/version-1.tar.gz` is from a single-node cluster at commit 390188e, `version-11.tar.gz` from commit
-//! 78e668e8, `version-17.tar.gz` from commit 1a41b9ff, and `version-18.tar.gz` from commit 89141edc. The last two
-//! include their backup store. The archives omit the busybox binary from their layers, blobs and cluster backups, so the test copies in this machine's.
+//! 78e668e8, `version-17.tar.gz` from commit 1a41b9ff, `version-18.tar.gz` from commit 89141edc, and `version-19.tar.gz`
+//! from commit 09f53d4a. The last three include their backup store.
+//! The archives omit the busybox binary from their layers, blobs and cluster backups, so the test copies in this machine's.
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, install, until};
@@ -130,7 +131,7 @@ fn third_release_state_adopts_its_volume_and_continues_its_backups() -> Result<(
 }
 
 #[test]
-fn fourth_release_state_keeps_its_format_until_outcomes_are_wanted() -> Result<()> {
+fn fourth_release_state_is_raised_and_gets_its_outcomes() -> Result<()> {
     let mut host = Host::new("upgraded", HostOptions::default())?;
     unpack(&host, "version-18.tar.gz")?;
     let store = host.state_dir().join("store");
@@ -142,9 +143,6 @@ fn fourth_release_state_keeps_its_format_until_outcomes_are_wanted() -> Result<(
     ensure!(host.backups("kept_data")?.len() == 1);
     let format = || host.shoal(&["cluster", "info", "--format={{.Upgrade.EntryFormat}}"]);
     let outcomes = || host.shoal(&["service", "history", "--format={{.Outcome}}", "kept_web"]);
-    ensure!(format()? == "18\n" && outcomes()? == "unproven\nunproven\n");
-
-    host.shoal(&["cluster", "finalize"])?;
     until("the outcome of the running revision", WAIT_TIMEOUT, || {
         let found = outcomes()?;
         ensure!(format()? == "19\n" && found == "good\nunproven\n", "{found}");
@@ -152,5 +150,37 @@ fn fourth_release_state_keeps_its_format_until_outcomes_are_wanted() -> Result<(
     })?;
     host.shoal(&["stack", "rollback", "kept"])?;
     host.wait_content("kept_web.1", "/run/secrets/token", "first\n")?;
+    host.finish()
+}
+
+#[test]
+fn fifth_release_state_keeps_its_modes_before_and_after_finalizing() -> Result<()> {
+    let mut host = Host::new("upgraded", HostOptions::default())?;
+    unpack(&host, "version-19.tar.gz")?;
+    let store = host.state_dir().join("store");
+    host.run("mv", &format!("{} /var/lib/shoal-kept-store", store.display()))?;
+    host.start_daemon()?;
+    host.wait_content("kept_store.1", "/data/log", "started\nstarted\n")?;
+    ensure!(host.backups("kept_data")?.len() == 1);
+    // The replica finds its anonymous volume, and adds the second line.
+    until("the kept volume", WAIT_TIMEOUT, || {
+        let seen = host.shoal(&["exec", "shop_app.1", "cat", "/anonymous/seen"])?;
+        ensure!(seen.lines().count() == 2, "{seen}");
+        Ok(())
+    })?;
+    let format = || host.shoal(&["cluster", "info", "--format={{.Upgrade.EntryFormat}}"]);
+    ensure!(format()? == "19\n");
+    let labels = host.shoal(&[
+        "service",
+        "inspect",
+        "--format={{json .Spec.Labels}}",
+        "shop_idle",
+    ])?;
+    ensure!(labels.contains(r#""shoal.stopped-replicas":"1""#), "{labels}");
+
+    host.shoal(&["cluster", "finalize"])?;
+    ensure!(format()? == "20\n");
+    host.shoal(&["compose", "-p", "shop", "start", "idle"])?;
+    host.wait_content("shop_idle.1", "/own-file", "run\nrun\n")?;
     host.finish()
 }

@@ -31,7 +31,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Request {
-    /// Its frame continues with the disk space of each directory, which older releases neither send nor read.
+    /// Its frame continues with the disk space of each directory.
     Start { dirs: usize },
     /// Changes an entry of the directory with this index.
     Apply {

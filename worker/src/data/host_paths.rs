@@ -15,8 +15,7 @@ use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::Input;
 pub(crate) use probe::PathProbe;
 use records::Records;
-use shoal_api::convert::error_details;
-use shoal_api::v1::{self, ErrorCode, host_paths_client::HostPathsClient};
+use shoal_api::v1::{self, host_paths_client::HostPathsClient};
 use shoal_core::data::host_paths::binds;
 use shoal_core::error_chain;
 use shoal_core::model::{HostPath, NodeDescription, Slot};
@@ -208,8 +207,6 @@ impl HostPaths {
             let connection = self.0.dial.dial().await.map_err(|error| error_chain(&error))?;
             match HostPathsClient::new(connection.channel).locate(request).await {
                 Ok(response) => Ok(Some(response.into_inner().elsewhere).filter(|path| !path.is_empty())),
-                // Older managers never move tasks.
-                Err(status) if error_details(&status).code() == ErrorCode::Unsupported => Ok(None),
                 Err(status) => Err(status.message().to_owned()),
             }
         };

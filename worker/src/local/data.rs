@@ -22,9 +22,8 @@ use shoal_api::limits::STREAM_CHUNKS;
 use shoal_api::v1::{
     self, ErrorCode, data_job::Action, data_job_event::Event as Reply, data_job_request::Request,
 };
-use shoal_core::data::volumes::history::History;
 use shoal_core::error_chain;
-use shoal_core::model::{Backup, Repository, Retention};
+use shoal_core::model::{Backup, Repository};
 use shoal_data_protocol::{DataProcess, Event, Job, Outcome, STALL_TIMEOUT, STALL_WARNING};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
@@ -143,7 +142,9 @@ impl DataJob {
                     result.repositories = paths;
                 }
             }
-            Action::Retain(keep) => self.retain(keep.into()).await?,
+            Action::Retain(_) => {
+                return Err(Status::invalid_argument("the leader must name the backups to expire").into());
+            }
             Action::Expire(ids) => self.expire(ids.values).await?,
             Action::Pin(pinned) => drop(
                 self.maintain(|repository, backup| Job::Pin {
@@ -180,16 +181,6 @@ impl DataJob {
         self.maintain(|repository, _| Job::Expire { repository, backups })
             .await
             .map(drop)
-    }
-
-    /// Applies the retention for a leader of an older release, which asks for it right after a backup.
-    async fn retain(&self, keep: Retention) -> JobResult<()> {
-        let (history, backups) = (History::without_lineage(), self.list().await?);
-        let now = history
-            .newest(&backups)
-            .map(|newest| newest.time)
-            .unwrap_or_default();
-        self.expire(history.expired(&backups, keep, now)).await
     }
 
     /// Runs a job on the first volume's repository and backup.

@@ -20,10 +20,6 @@ impl From<NeedsError> for Status {
                 ErrorCode::Unavailable,
                 "nothing was removed; try again when a manager responds",
             ),
-            NeedsError::OldManager => (
-                ErrorCode::Unsupported,
-                "nothing was removed; upgrade the managers first",
-            ),
             NeedsError::Images(_) => return error_status(ErrorCode::Internal, &error),
         };
         status(Details::new(code, error.to_string()).with_hint(hint))
@@ -62,10 +58,7 @@ impl LocalService {
 
     /// Fails if a user may not remove the volume.
     pub(super) async fn check_volume_removal(&self, name: &str) -> Result<(), Status> {
-        let needs = match self.needed_volumes(vec![name.to_owned()]).await {
-            Err(NeedsError::OldManager) => return Ok(()),
-            needs => needs?,
-        };
+        let needs = self.needed_volumes(vec![name.to_owned()]).await?;
         let Some(need) = needs.iter().find(|need| need.blocks_removal) else {
             return Ok(());
         };
@@ -93,7 +86,7 @@ impl LocalService {
         };
         let need = match need.await {
             Ok(Some(need)) => need,
-            Ok(None) | Err(NeedsError::OldManager) => return Ok(false),
+            Ok(None) => return Ok(false),
             // A user must be able to free the disk of a manager that cannot start.
             Err(NeedsError::NoManager(_)) if force => return Ok(false),
             Err(error) => return Err(error.into()),

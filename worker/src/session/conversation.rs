@@ -17,6 +17,7 @@ use shoal_api::convert::{AssignmentsJoiner, error_details};
 use shoal_api::limits::{API_VERSION, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, session_down::Down, session_up::Up};
 use shoal_core::model::TaskId;
+use shoal_core::plan::upgrade;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,17 +68,12 @@ async fn report_start(
     if is_known.swap(true, Ordering::Relaxed) {
         return;
     }
-    match containers.resume_containers(v1::ResumeContainersRequest {}).await {
-        Ok(_) => {}
-        // Older managers do not implement the call.
-        Err(status) if status.code() == tonic::Code::Unimplemented => {}
-        Err(status) => {
-            tracing::debug!(
-                reason = status.message(),
-                "cannot report this node's start to the managers"
-            );
-            is_known.store(false, Ordering::Relaxed);
-        }
+    if let Err(status) = containers.resume_containers(v1::ResumeContainersRequest {}).await {
+        tracing::debug!(
+            reason = status.message(),
+            "cannot report this node's start to the managers"
+        );
+        is_known.store(false, Ordering::Relaxed);
     }
 }
 
@@ -145,9 +141,7 @@ impl<'a> Session<'a> {
             api_version: API_VERSION,
             description: Some(description.into()),
             held: Some(position_to_wire(held)),
-            // A history ID of 0 came from a manager of an earlier release, which would not notice a restore
-            // from a backup. Request the full set in that case.
-            resume_version: if resume.history == 0 { 0 } else { resume.version },
+            resume_version: resume.version,
             history: resume.history,
             membership: membership.map(position_to_wire),
         };
@@ -537,7 +531,10 @@ fn outcome_from_end(end: v1::SessionEnd) -> SessionOutcome {
 
 fn expect_welcome(first: Option<v1::SessionDown>) -> Result<v1::Welcome, SessionOutcome> {
     match first.and_then(|first| first.down) {
-        Some(Down::Welcome(welcome)) => Ok(welcome),
+        Some(Down::Welcome(welcome)) => match upgrade::check_release("the manager", welcome.model_version) {
+            Ok(()) => Ok(welcome),
+            Err(refusal) => Err(SessionOutcome::Broken(refusal.message)),
+        },
         Some(Down::End(end)) => Err(outcome_from_end(end)),
         Some(_) | None => Err(SessionOutcome::Broken(
             "the manager did not send a welcome message".to_owned(),

@@ -5,7 +5,6 @@
 
 use crate::session::board::PostedReport;
 use crate::tasks::assignment::{AssignedTask, AssignmentUpdate, Position, TaskProgress};
-use shoal_core::data::volumes::writers::WriterLimits;
 use shoal_core::model::{ContainerIdFormat, TaskStatus, Timestamp, Wait, task_of_container};
 use shoal_core::plan::dispatcher::{self, Assignments, TaskAssignment, TaskReport};
 
@@ -44,11 +43,7 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         // has lost its stored assignment, whose value otherwise replaces this one.
         legacy_container_id: matches!(reported, Some((_, _, ContainerIdFormat::Legacy))),
         mac_addresses: chosen.collect(),
-        // Managers of earlier releases send no limits, but omit the name of a removed service.
-        writer_limits: match assignment.service_name.is_empty() {
-            true => WriterLimits::without_service(&assignment.spec.container),
-            false => assignment.writer_limits,
-        },
+        writer_limits: assignment.writer_limits,
         id: task.id,
         service: task.service,
         revision: task.revision,

@@ -22,10 +22,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) enum NeedsError {
     #[error("cannot ask a manager which volumes and images the cluster needs: {0}")]
     NoManager(String),
-    #[error(
-        "the manager runs an older release, which cannot report the volumes and images that the cluster needs"
-    )]
-    OldManager,
     #[error(transparent)]
     Images(#[from] LookupError),
 }
@@ -122,7 +118,6 @@ impl ClusterNeeds {
                 NeedsClient::new(connection.channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
             match client.check(request).await {
                 Ok(response) => Ok(response.into_inner()),
-                Err(status) if status.code() == tonic::Code::Unimplemented => Err(NeedsError::OldManager),
                 Err(status) => Err(NeedsError::NoManager(status.message().to_owned())),
             }
         };

@@ -153,7 +153,7 @@ impl Rig {
         manager
             .send(Down::Welcome(v1::Welcome {
                 heartbeat_period_ns: 100_000_000,
-                model_version: 7,
+                model_version: 77,
                 history_changed,
                 ..v1::Welcome::default()
             }))
@@ -305,7 +305,7 @@ async fn only_first_session_requests_full_set() {
     };
     manager.send(Down::End(end)).await;
     let (_held, hello) = rig.accept().await;
-    assert_eq!((hello.held.unwrap().index, hello.resume_version), (5, 7));
+    assert_eq!((hello.held.unwrap().index, hello.resume_version), (5, 77));
     assert_eq!(hello.history, 105);
 }
 

@@ -13,6 +13,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{TaskId, WallTime};
 use shoal_core::plan::dispatcher::{NetworkTables, TablesDiff};
+use shoal_core::request::stored_end_reason;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, oneshot};
@@ -319,6 +320,10 @@ fn read(path: &Path, trees: &[sled::Tree]) -> Result<StoredState, DiskError> {
     }
     let at: Position = read_one(path, meta, "position")?.unwrap_or_default();
     let tasks: BTreeMap<TaskId, AssignedTask> = read_all(path, tasks, "tasks")?;
+    let mut reports: BTreeMap<TaskId, Report> = read_all(path, reports, "reports")?;
+    for report in reports.values_mut().filter(|report| report.reason.is_none()) {
+        report.reason = stored_end_reason(report.state, &report.message, report.error.as_deref());
+    }
     Ok(StoredState {
         follows_older_release: read_one::<Position>(path, meta, POSITION_COPY)?.unwrap_or_default() != at,
         set: AssignmentSet { at, tasks },
@@ -331,7 +336,7 @@ fn read(path: &Path, trees: &[sled::Tree]) -> Result<StoredState, DiskError> {
             nodes: read_all(path, nodes, "nodes")?,
             places: read_all(path, places, "places")?,
         },
-        reports: read_all(path, reports, "reports")?,
+        reports,
         logs: read_all(path, logs, "logs")?,
         boot: read_one(path, meta, "boot")?,
     })

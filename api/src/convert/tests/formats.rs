@@ -1,16 +1,13 @@
 //! Tests the format checks against the protobuf fields that the last release can store.
 //!
-//! `golden/format-18.txt` lists those fields and enum values. It never changes, so a field that is added to any stored
+//! `golden/format-19.txt` lists those fields and enum values. It never changes, so a field that is added to any stored
 //! message fails this test until `shoal_core::store::format` rejects or removes it.
 
 use super::draw::ValueGen;
 use crate::v1;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, ReflectMessage as _, Value};
-use shoal_core::store::{
-    ENTRY_VERSION, Object,
-    format::{self, PREVIOUS_RELEASE},
-};
+use shoal_core::store::format::{self, PREVIOUS_RELEASE};
 use std::collections::BTreeSet;
 
 const SEEDS: u64 = 300;
@@ -20,7 +17,7 @@ struct Released(BTreeSet<String>);
 
 impl Released {
     fn load() -> Self {
-        let lines = include_str!("../../../golden/format-18.txt").lines();
+        let lines = include_str!("../../../golden/format-19.txt").lines();
         let types = lines.filter_map(|line| line.split_once(' '));
         Self(
             types
@@ -55,37 +52,6 @@ impl Released {
                 found.extend(Some(format!("{}.{number}", it.name())).filter(|name| !self.0.contains(name)));
             }
             _ => {}
-        }
-    }
-
-    /// Returns a message as a client of the release sends it back.
-    fn echo<M: prost::Message + Default>(&self, pool: &DescriptorPool, name: &str, message: &M) -> M {
-        let descriptor = pool.get_message_by_name(name).unwrap();
-        let mut message = DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice()).unwrap();
-        self.drop_unknown(&mut message);
-        message.transcode_to().unwrap()
-    }
-
-    fn drop_unknown(&self, message: &mut DynamicMessage) {
-        let descriptor = message.descriptor();
-        for field in descriptor.fields() {
-            if !self
-                .0
-                .contains(&format!("{}.{}", descriptor.name(), field.number()))
-            {
-                message.clear_field(&field);
-            }
-        }
-        for (_, value) in message.fields_mut() {
-            let values = match value {
-                Value::List(items) => Vec::from_iter(items),
-                Value::Map(items) => Vec::from_iter(items.values_mut()),
-                single => vec![single],
-            };
-            values
-                .into_iter()
-                .filter_map(Value::as_message_mut)
-                .for_each(|inner| self.drop_unknown(inner));
         }
     }
 
@@ -137,57 +103,4 @@ fn the_last_release_can_store_every_object_that_passes_the_checks() {
     let mut added = BTreeSet::new();
     released.added_to(&descriptor, &mut added);
     assert_eq!(generated, added, "draw.rs must generate every new field");
-}
-
-#[test]
-fn an_update_by_the_last_release_keeps_every_newer_field() {
-    let (released, pool) = (Released::load(), DescriptorPool::decode(v1::DESCRIPTORS).unwrap());
-    for object in (0..SEEDS).flat_map(|seed| ValueGen::new(seed).objects()) {
-        if let Object::Service(service) = object {
-            let mut stored = service.spec.clone();
-            // Validation rejects two routes with the same key.
-            stored
-                .routing
-                .routes
-                .dedup_by(|one, other| one.key() == other.key());
-            let mut request = v1::UpdateServiceRequest::replacing(stored.clone());
-            request.spec = request
-                .spec
-                .map(|spec| released.echo(&pool, "shoal.v1.ServiceSpec", &spec));
-            let sent = request.spec.clone().unwrap().try_into();
-            assert_eq!(
-                request.completed_spec(&stored),
-                sent,
-                "a current client removes fields"
-            );
-            request.known_format = 0;
-            assert_eq!(request.completed_spec(&stored), Ok(stored));
-        } else if let Object::Cluster(cluster) = object {
-            let spec = released.echo(
-                &pool,
-                "shoal.v1.ClusterSpec",
-                &v1::ClusterSpec::from(cluster.spec.clone()),
-            );
-            let mut request = v1::UpdateClusterRequest {
-                spec: Some(spec.clone()),
-                ..v1::UpdateClusterRequest::default()
-            };
-            assert_eq!(request.completed_spec(&cluster.spec), Ok(cluster.spec.clone()));
-            request.known_format = ENTRY_VERSION;
-            assert_eq!(request.completed_spec(&cluster.spec), spec.try_into());
-        }
-    }
-}
-
-#[test]
-fn clients_send_no_user_namespace_to_a_cluster_that_could_drop_it() {
-    for (entry_format, is_supported) in [(0, false), (PREVIOUS_RELEASE, false), (ENTRY_VERSION, true)] {
-        let version = v1::VersionResponse {
-            entry_format,
-            ..v1::VersionResponse::default()
-        };
-        let mut spec = shoal_core::model::ServiceSpec::default();
-        spec.task.container.user_namespace = Some(shoal_core::model::UserNamespace::Private);
-        assert_eq!(version.check_service(&spec).is_ok(), is_supported);
-    }
 }

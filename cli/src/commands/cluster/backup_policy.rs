@@ -66,13 +66,6 @@ impl BackupPolicyArgs {
         policy.keep = self.backup_keep.unwrap_or(policy.keep);
         Ok(Some(policy.into()))
     }
-
-    /// Returns whether the stored policy lacks these settings. Older releases silently drop unknown fields.
-    pub(super) fn is_ignored(&self, stored: Option<&v1::BackupPolicy>) -> bool {
-        !self
-            .apply(stored.cloned())
-            .is_ok_and(|expected| expected.as_ref() == stored)
-    }
 }
 
 /// Returns the lines about the hold and the backups. Those that do not apply are empty.

@@ -114,7 +114,7 @@ async fn wait(client: &Client, context: Option<String>, root: &str) -> Result<()
 
 /// Warns if the old root still issues credentials, which the running rotation will end.
 pub(crate) async fn warn_of_rotation(connection: &Connection) {
-    // Older managers cannot rotate, and only administrators may ask.
+    // Only administrators may ask.
     let response = connection.ca().get_root_status(v1::GetRootStatusRequest {}).await;
     if response.is_ok_and(|it| it.get_ref().phase() == RotationPhase::Trusting) {
         note_line(

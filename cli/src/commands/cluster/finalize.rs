@@ -5,7 +5,7 @@ use crate::{
     commands::{node::list_nodes, request_id},
     failure::hinted,
     output::print,
-    response::{is_unsupported, rpc_error},
+    response::rpc_error,
     units::human_duration,
 };
 use anyhow::{Context, Result};
@@ -19,10 +19,12 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
         request_id: request_id(),
     };
     let connection = client.connect().await?;
-    let response = match connection.control().finalize_upgrade(request).await {
-        Err(status) if is_unsupported(&status) => return Err(older_manager()),
-        response => response.map_err(rpc_error)?.into_inner(),
-    };
+    let response = connection
+        .control()
+        .finalize_upgrade(request)
+        .await
+        .map_err(rpc_error)?
+        .into_inner();
     let status = response.status.context("the manager sent no status")?;
     let format = status.entry_format;
     // An older leader has nothing to finalise, because it does not know the format of the upgraded managers.

@@ -36,12 +36,7 @@ pub(crate) async fn run(client: &Client, args: InfoArgs) -> Result<()> {
         ));
     }
     // Only a manager with a leader can describe the cluster; the node itself is always shown.
-    let can_describe_cluster = |status: &v1::StatusResponse| {
-        // Older daemons do not set `manager_serves`, so fall back to `ready`, which also requires a connected
-        // worker.
-        status.manager_serves || (status.ready && status.role() == v1::Role::Manager)
-    };
-    let cluster = if status.as_ref().is_none_or(can_describe_cluster) {
+    let cluster = if status.as_ref().is_none_or(|status| status.manager_serves) {
         let response = connection
             .control()
             .get_cluster(v1::GetClusterRequest {
@@ -128,7 +123,6 @@ fn cluster_status(cluster: &v1::Cluster) -> Result<ClusterStatus> {
     status.try_into().context("the manager sent a malformed status")
 }
 
-/// Converts the spec, using defaults for settings that an older manager does not send.
 fn settings(spec: &v1::ClusterSpec) -> Result<ClusterSpec> {
     ClusterSpec::try_from(spec.clone()).context("the manager sent malformed settings")
 }

@@ -10,9 +10,7 @@ use super::{
     unlock_key::{print_instructions, warn_about_new_key},
     update::fetch_cluster,
 };
-use crate::{
-    commands::node::AvailabilityArg, connect::Connection, failure::hinted, output::print, response::rpc_error,
-};
+use crate::{commands::node::AvailabilityArg, connect::Connection, output::print, response::rpc_error};
 use anyhow::Result;
 use shoal_api::v1;
 
@@ -84,31 +82,12 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         .await
         .map_err(rpc_error)?
         .into_inner();
-    warn_about_new_key(
-        autolock,
-        report_created(&connection, response, &args.settings, port).await,
-    )
+    warn_about_new_key(autolock, report_created(&connection, response).await)
 }
 
-/// Checks that the daemon applied the requested settings and data path port, then prints the next steps.
-async fn report_created(
-    connection: &Connection,
-    response: v1::InitResponse,
-    settings: &SettingArgs,
-    port: Option<u32>,
-) -> Result<()> {
+/// Prints the next steps.
+async fn report_created(connection: &Connection, response: v1::InitResponse) -> Result<()> {
     let stored = fetch_cluster(connection).await?.spec.unwrap_or_default();
-    let other_port = port.is_some() && stored.data_path_port != port;
-    if let Some(flag) = settings
-        .ignored_flag(&stored)
-        .or(other_port.then_some("--data-path-port"))
-    {
-        return Err(hinted(
-            format!("the cluster was created, but shoald has ignored {flag}"),
-            "It runs an older release: run `shoal cluster leave --force`, upgrade and restart shoald, \
-             and create the cluster again.",
-        ));
-    }
     let mut text = format!(
         "Cluster {} was created: this node ({}) is its manager.\n",
         response.cluster_id, response.node_id

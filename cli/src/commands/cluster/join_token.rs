@@ -100,14 +100,11 @@ pub(crate) async fn run(client: &Client, args: JoinTokenArgs) -> Result<()> {
     ))
 }
 
-/// Returns a token for one node, or the role's token if the cluster's release or format has no other.
+/// Returns a token for one node.
 pub(super) async fn one_use_token(connection: &Connection, role: RoleArg) -> Result<String> {
-    match create_token(connection, role, ONE_USE_LIFETIME, true).await {
-        Err(error) if shoal_api::convert::error_details(&error).code() == v1::ErrorCode::Unsupported => {
-            fetch_token(connection, role).await
-        }
-        result => result.map_err(rpc_error),
-    }
+    create_token(connection, role, ONE_USE_LIFETIME, true)
+        .await
+        .map_err(rpc_error)
 }
 
 async fn create_token(

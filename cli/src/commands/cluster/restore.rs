@@ -98,7 +98,7 @@ pub(crate) async fn run(client: &Client, args: RestoreArgs) -> Result<()> {
     let restored = response.map_err(|status| match is_unsupported(&status) {
         true => hinted(
             "the daemon cannot restore a cluster",
-            "Run the command on the machine that will be the manager, with a current shoald.",
+            "Run the command on the machine that will be the manager.",
         ),
         false => rpc_error(status),
     });

@@ -134,13 +134,6 @@ impl RoutingArgs {
     }
 }
 
-/// Returns whether a leader of an older release has dropped some of the settings.
-pub(super) fn is_ignored(sent: &RoutingSettings, stored: Option<&shoal_api::v1::RoutingSettings>) -> bool {
-    stored.map_or(*sent != RoutingSettings::default(), |it| {
-        it.options.is_none() && sent.options != RoutingOptions::default()
-    })
-}
-
 /// Returns the rows of the settings that differ from the defaults.
 pub(super) fn rows(settings: &RoutingSettings) -> impl Iterator<Item = (&'static str, String)> {
     let all = |it: &RoutingSettings| {

@@ -49,26 +49,6 @@ impl SettingArgs {
             spec.external_cas = Some(v1::ExternalCas { list });
         }
     }
-
-    /// Returns a flag that is not reflected in the stored spec. Older releases silently drop unknown fields.
-    pub(super) fn ignored_flag(&self, stored: &v1::ClusterSpec) -> Option<&'static str> {
-        let mut expected = stored.clone();
-        self.apply(&mut expected);
-        let has_ca = |spec: &v1::ClusterSpec| spec.external_cas.iter().any(|cas| !cas.list.is_empty());
-        let flags = [
-            (
-                "--snapshot-interval",
-                expected.snapshot_interval == stored.snapshot_interval,
-            ),
-            ("--max-snapshots", expected.max_snapshots == stored.max_snapshots),
-            ("--autolock", expected.autolock() == stored.autolock()),
-            ("--external-ca", has_ca(&expected) == has_ca(stored)),
-        ];
-        flags
-            .into_iter()
-            .find(|(_, applied)| !applied)
-            .map(|(flag, _)| flag)
-    }
 }
 
 /// Parses `protocol=cfssl,url=URL[,cacert=FILE]`. The manager checks the URL and the certificate.
@@ -118,29 +98,6 @@ fn parse_nanos(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        settings: SettingArgs,
-    }
-
-    #[test]
-    fn detects_flags_ignored_by_older_release() {
-        for (flag, value) in [
-            ("--snapshot-interval", "=7"),
-            ("--max-snapshots", "=7"),
-            ("--autolock", ""),
-            ("--external-ca", "=protocol=cfssl,url=https://ca"),
-        ] {
-            let settings = Line::parse_from(["update", &format!("{flag}{value}")]).settings;
-            let mut stored = v1::ClusterSpec::default();
-            assert_eq!(settings.ignored_flag(&stored), Some(flag));
-            settings.apply(&mut stored);
-            assert_eq!(settings.ignored_flag(&stored), None);
-        }
-    }
 
     #[test]
     fn parses_external_ca_like_docker() {

@@ -12,13 +12,11 @@ use super::{
 use crate::{
     commands::{conflict::retry_on_conflict, invite::dashboard_url, request_id, service::print_warnings},
     connect::Connection,
-    failure::hinted,
     output::print,
     response::rpc_error,
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
-use shoal_core::model::RoutingSettings;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "legacy_admins", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca", "backup_to", "backup_every", "backup_keep", "no_backup"]))]
@@ -59,14 +57,6 @@ impl UpdateArgs {
             .filter(|limit| *limit > 0);
         spec.operator_userns = self.operator_userns.unwrap_or(spec.operator_userns);
     }
-
-    fn ignored_isolation_flag(&self, stored: &v1::ClusterSpec) -> Option<&'static str> {
-        let mut expected = stored.clone();
-        self.apply_isolation(&mut expected);
-        let limit =
-            (expected.default_pids_limit != stored.default_pids_limit).then_some("--default-pids-limit");
-        limit.or((expected.operator_userns != stored.operator_userns).then_some("--operator-userns"))
-    }
 }
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
@@ -85,7 +75,7 @@ pub(super) async fn fetch_cluster(connection: &Connection) -> Result<v1::Cluster
 }
 
 async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
-    let mut sent_routing = RoutingSettings::default();
+    crate::commands::support::check(connection, &[]).await?;
     let dashboard_host = args
         .dashboard_host
         .as_deref()
@@ -107,7 +97,6 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
                 .transpose()?
                 .unwrap_or_default(),
         )?;
-        sent_routing = routing.clone();
         spec.routing
             .insert(routing.into())
             .options
@@ -124,30 +113,6 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
     .await?;
     print_warnings(&response.warnings);
     let stored = fetch_cluster(connection).await?.spec.unwrap_or_default();
-    let accepts_legacy = stored.legacy_admins.unwrap_or(true);
-    let legacy = args
-        .legacy_admins
-        .filter(|requested| *requested != accepts_legacy);
-    if let Some(flag) = args
-        .settings
-        .ignored_flag(&stored)
-        .or(super::routing::is_ignored(&sent_routing, stored.routing.as_ref())
-            .then_some("the settings for routes"))
-        .or(dashboard_host
-            .filter(|host| *host != stored.dashboard_host())
-            .map(|_| "--dashboard-host"))
-        .or(legacy.map(|_| "--legacy-admins"))
-        .or(args.ignored_isolation_flag(&stored))
-        .or(args
-            .backup
-            .is_ignored(stored.backup.as_ref())
-            .then_some("--backup-to"))
-    {
-        return Err(hinted(
-            format!("the leader has ignored {flag}"),
-            "It may run a release without that setting: upgrade all managers, then run the command again.",
-        ));
-    }
     report(connection, args, &stored).await
 }
 

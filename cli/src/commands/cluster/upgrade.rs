@@ -1,6 +1,6 @@
 //! `shoal cluster upgrade`: installs a release on the workers, the followers and the leader in turn.
 //!
-//! It drives each server's own `shoal`, since an earlier release cannot serve an `ssh://` connection.
+//! It drives each server's own `shoal`, which always fits that server's daemon.
 
 use super::{
     Client,
@@ -115,6 +115,11 @@ async fn upgrade(servers: &[Server], package: &Package, no_backup: bool) -> Resu
             "{} runs {running}, which is newer than {version}; only --rollback goes back",
             server.destination
         );
+        ensure!(
+            order.len() == 1 || are_neighbours(&running, &version),
+            "{} runs {running}, which cannot be in one cluster with {version}; upgrade one minor release at a time, with --package",
+            server.destination
+        );
     }
     if !no_backup {
         note_line(&cluster.manager.run("shoal cluster backup", &[]).await?);
@@ -142,6 +147,11 @@ async fn upgrade(servers: &[Server], package: &Package, no_backup: bool) -> Resu
     print(&format!(
         "All servers run Shoal {version}. --rollback goes back until the upgrade is finalised.\n"
     ))
+}
+
+/// Returns whether nodes of these releases can be in one cluster.
+fn are_neighbours(older: &semver::Version, newer: &semver::Version) -> bool {
+    older.major != newer.major || newer.minor <= older.minor + 1
 }
 
 async fn roll_back(servers: &[Server]) -> Result<()> {

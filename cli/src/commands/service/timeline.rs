@@ -11,7 +11,6 @@ use crate::{
 use anyhow::Result;
 use shoal_api::v1::{self, get_timeline_request::Target, slot::Slot};
 use shoal_core::model::WallTime;
-use tonic::Code;
 
 /// Without a range, this many entries of the last day are shown.
 const RECENT_ENTRIES: usize = 20;
@@ -59,15 +58,12 @@ pub(super) async fn show(
             .or((!range.is_given()).then(|| now().0 - DAY_NANOS)),
         until: range.until.map(|time| time.0),
     };
-    let timeline = match connection.history().get_timeline(request).await {
-        // An older manager rejects calls that it does not know.
-        Err(status)
-            if !range.is_given() && matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
-        {
-            return Ok(());
-        }
-        response => response.map_err(rpc_error)?.into_inner(),
-    };
+    let timeline = connection
+        .history()
+        .get_timeline(request)
+        .await
+        .map_err(rpc_error)?
+        .into_inner();
     let omitted = match range.is_given() {
         true => 0,
         false => timeline.entries.len().saturating_sub(RECENT_ENTRIES),

@@ -17,7 +17,6 @@ use crate::{
 use anyhow::Result;
 use shoal_api::v1::{self, slot::Slot};
 use std::time::Duration;
-use tonic::Code;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct WhyArgs {
@@ -96,24 +95,21 @@ pub(crate) async fn explain(
         response.desired,
         one_line(&response.summary)
     );
-    match connection
+    let request = v1::ExplainRequest {
+        reference: response.id,
+    };
+    let explanation = connection
         .automation()
-        .explain(v1::ExplainRequest {
-            reference: response.id,
-        })
+        .explain(request)
         .await
-    {
-        Ok(explanation) => text.extend(
-            explanation
-                .get_ref()
-                .lines
-                .iter()
-                .map(|line| one_line(line) + "\n"),
-        ),
-        // An older manager has no automation, and rejects calls that it does not know.
-        Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {}
-        Err(status) => return Err(rpc_error(status)),
-    }
+        .map_err(rpc_error)?;
+    text.extend(
+        explanation
+            .get_ref()
+            .lines
+            .iter()
+            .map(|line| one_line(line) + "\n"),
+    );
     if !response.reasons.is_empty() {
         text.push_str(&listing.render(list)?);
     }

@@ -19,7 +19,7 @@ use crate::{
     commands::{
         request_id,
         route::warn_of_bad_certificates,
-        service::{WaitArgs, list_services, print_warnings},
+        service::{WaitArgs, list_services},
     },
     complete::{Names, names},
     compose_files::{ComposeArgs, ComposeFiles, StackName},
@@ -33,10 +33,7 @@ use crate::{
 use anyhow::{Context, Result};
 use shoal_api::v1::{self, StackAction};
 use shoal_compose::Loaded;
-use shoal_core::{
-    data::volumes::policy::default_policy,
-    model::{ServiceSpec, StackSpec},
-};
+use shoal_core::model::{ServiceSpec, StackSpec};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -232,8 +229,8 @@ pub(super) async fn apply(
         commit: super::commit::of_project(&loaded.project_dir),
         ..request(&args, &loaded, spec)
     };
-    if review.needs_plan() || needs_new_leader(&request) {
-        preview(&connection, &mut request, &mut review).await?;
+    if review.needs_plan() {
+        review.add_plan(connection.control().deploy_stack(request.clone()).await)?;
     }
     if !args.plan {
         // The id expires, so it is created after the question.
@@ -245,10 +242,6 @@ pub(super) async fn apply(
         .await
         .map_err(rpc_error)?
         .into_inner();
-    anyhow::ensure!(
-        response.changes.is_empty() || mirror::declared(&response).count() == loaded.mirrors.len(),
-        "the managers run an older release, which has left out the mirrors"
-    );
     mirror::warn_of_undeclared(&connection, &loaded.own_volumes, &response).await;
     let is_skipped = |name: &str| {
         name.strip_prefix(&format!("{stack}_"))
@@ -293,55 +286,6 @@ fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeploySta
         generated_secrets: loaded.generated_secrets.iter().cloned().collect(),
         ..v1::DeployStackRequest::default()
     }
-}
-
-/// Returns whether a leader before 0.4 would ignore a part of the request, and so deploy something else.
-fn needs_new_leader(request: &v1::DeployStackRequest) -> bool {
-    !request.skipped_services.is_empty() || request.start_ended || request.stop_grace_ns.is_some()
-}
-
-/// Shows the findings of a dry run. A leader before 0.4 reports no losses and does not keep the default backup policy, so
-/// the request then gets that policy here.
-async fn preview(
-    connection: &Connection,
-    request: &mut v1::DeployStackRequest,
-    review: &mut Review,
-) -> Result<()> {
-    let mut plan = connection.control().deploy_stack(request.clone()).await;
-    let is_old = plan.as_ref().is_ok_and(|plan| plan.get_ref().review.is_none());
-    anyhow::ensure!(
-        !(is_old && needs_new_leader(request)),
-        "the managers run an older release, which cannot deploy this way; upgrade them, or on this machine run `shoal dev down` \
-         and `shoal dev up`, after you have saved the files of anonymous volumes with `shoal cp`, because that restart deletes them"
-    );
-    if request.default_backups && is_old {
-        let mut spec = StackSpec::try_from(request.spec.take().unwrap_or_default())?;
-        let reference = spec.name.clone();
-        let deployed = match connection
-            .control()
-            .get_stack(v1::GetStackRequest { reference })
-            .await
-        {
-            Ok(response) => response.into_inner().stack.and_then(|stack| stack.spec),
-            Err(status) if status.code() == tonic::Code::NotFound => None,
-            Err(status) => return Err(rpc_error(status)),
-        };
-        let policy = deployed
-            .map(StackSpec::try_from)
-            .transpose()?
-            .and_then(|stack| stack.backups.default);
-        spec.backups.default = spec
-            .backups
-            .default
-            .or(policy.filter(|policy| *policy == default_policy()));
-        request.spec = Some(spec.into());
-        print_warnings(&[
-            "the managers run an older release, which neither checks for losses nor adds default backups"
-                .to_owned(),
-        ]);
-        plan = connection.control().deploy_stack(request.clone()).await;
-    }
-    review.add_plan(plan)
 }
 
 /// Returns whether `COMPOSE_REMOVE_ORPHANS` prunes the stack. A service of an inactive profile is no orphan.

@@ -39,7 +39,6 @@ use shoal_api::{
 use shoal_core::{
     data::host_paths,
     model::{ContainerSpec, HostPath, MAX_HOST_PATHS, NodeId, NodeState, StackSpec},
-    store::format,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -85,15 +84,7 @@ pub(super) async fn prepare(
         return Ok((report::absolute_binds(stack, &project), Seeds::default()));
     }
     let cluster = fetch_cluster(connection, &stack.name, request.is_remote).await?;
-    let is_supported = cluster.nodes.iter().all(|node| {
-        let manager = node.manager.as_ref();
-        manager.is_none_or(|manager| manager.entry_version >= format::HOST_PATHS)
-    });
-    let policy = if is_supported {
-        request.policy
-    } else {
-        Policy::OldCluster
-    };
+    let policy = request.policy;
     let is_confined = connection.is_confined().await;
     if !is_confined && !cluster.is_one_machine() && matches!(policy, Policy::Auto | Policy::Ship) {
         find_network_paths(connection, &mut project).await?;
@@ -109,7 +100,7 @@ pub(super) async fn prepare(
     )
     .send(stack, &project, &plans, omissions)
     .await?;
-    if is_supported && !is_confined && !request.plan && cluster.nodes.len() > 1 {
+    if !is_confined && !request.plan && cluster.nodes.len() > 1 {
         hold_data_dirs(connection, stack, &cluster, &plans).await?;
     }
     let lines = report::project_binds(stack, &project, (&plans, &images), &cluster);

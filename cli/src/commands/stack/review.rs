@@ -81,14 +81,10 @@ impl Review {
         Ok(())
     }
 
-    /// Shows those findings of a response that are new. Managers before 0.4 send only texts.
+    /// Shows those findings of a response that are new.
     pub(super) fn add(&mut self, response: &v1::DeployStackResponse) {
-        match &response.review {
-            Some(review) => review
-                .findings
-                .iter()
-                .for_each(|finding| self.show(finding.clone())),
-            None => self.add_omissions(Omissions(response.warnings.clone())),
+        for finding in response.review.iter().flat_map(|review| &review.findings) {
+            self.show(finding.clone());
         }
     }
 

@@ -11,7 +11,7 @@ use crate::{
     response::{collect, rpc_error},
     view::{
         backup::{backup_status, volume_listing},
-        volume::{driver, listing},
+        volume::listing,
     },
 };
 use anyhow::Result;
@@ -53,7 +53,7 @@ pub(crate) async fn run(client: &Client, args: LsArgs) -> Result<()> {
     volumes.retain(|volume| {
         args.filter.accepts(|key, value| match key {
             "dangling" => (volume.containers == 0) == (value == "true" || value == "1"),
-            "driver" => driver(volume) == value,
+            "driver" => volume.driver == value,
             "label" => label_matches(&volume.labels, value),
             _ => volume.name.contains(value),
         })

@@ -159,17 +159,8 @@ pub(crate) async fn warn_of_undeclared(
 }
 
 pub(crate) fn declared(response: &v1::DeployStackResponse) -> impl Iterator<Item = (&str, StackAction)> {
-    response.settings.iter().filter_map(|setting| {
-        let of_older_manager = || {
-            setting
-                .subject
-                .strip_prefix(shoal_core::model::reason_texts::MIRROR_SUBJECT)
-        };
-        Some((
-            setting.mirror.as_deref().or_else(of_older_manager)?,
-            setting.action(),
-        ))
-    })
+    let settings = response.settings.iter();
+    settings.filter_map(|setting| Some((setting.mirror.as_deref()?, setting.action())))
 }
 
 /// Prints the mirror's state until it is done. Returns `None` once the volume has no mirror.

@@ -7,10 +7,7 @@ use crate::{
     response::rpc_error,
 };
 use anyhow::{Result, ensure};
-use shoal_api::{
-    convert::error_details,
-    v1::{self, ErrorCode},
-};
+use shoal_api::v1::{self};
 use shoal_core::{
     data::{
         host_paths,
@@ -96,10 +93,6 @@ async fn resolve(connection: &Connection, reference: Option<&str>, name: &str, a
 }
 
 async fn send(connection: &Connection, request: v1::MissingDataResolveRequest) -> Result<bool> {
-    match connection.local().missing_data_resolve(request).await {
-        Ok(response) => Ok(response.into_inner().was_missing),
-        // Nodes of earlier releases record no identities.
-        Err(status) if error_details(&status).code() == ErrorCode::Unsupported => Ok(false),
-        Err(status) => Err(rpc_error(status)),
-    }
+    let response = connection.local().missing_data_resolve(request).await;
+    Ok(response.map_err(rpc_error)?.into_inner().was_missing)
 }

@@ -167,7 +167,7 @@ impl<'a> Group<'a> {
 
 pub(crate) fn check_room(node: &Node, bytes: u64, probes: &Probes) -> Result<(), String> {
     let reason = match probes.get(&node.id) {
-        None => "it does not respond, or runs an older release".to_owned(),
+        None => "it does not respond".to_owned(),
         Some(it) if !it.obstacle.is_empty() => it.obstacle.clone(),
         Some(it) if it.free < bytes + SPARE_BYTES => format!(
             "it has {} MiB free, but needs {}; free some space",

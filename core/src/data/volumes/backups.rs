@@ -9,11 +9,11 @@ use super::{
 };
 use crate::{
     model::{
-        Backup, BackupHooks, BackupPolicy, BackupStore, Node, NodeId, NodeState, OperationKind, Service,
-        StackSpec, StoreLocation, VolumeOperation, templates,
+        Backup, BackupHooks, BackupPolicy, BackupStore, NodeId, NodeState, OperationKind, Service, StackSpec,
+        VolumeOperation, templates,
     },
     request::rejection::{Rejection, RejectionCode},
-    store::{StoreView, format, resolve},
+    store::{StoreView, resolve},
 };
 use sha2::{Digest as _, Sha256};
 use std::{
@@ -223,33 +223,6 @@ pub fn source(
     })
 }
 
-/// Returns whether the node supports histories, excludes, partial restores and virtual-host addressing.
-pub fn supports_histories(node: &Node) -> bool {
-    node.description
-        .as_ref()
-        .is_some_and(|it| it.model_version >= format::DATA_IDENTITIES)
-}
-
-/// Describes an option of the operation that its node is too old for, and would ignore.
-pub fn unsupported_option(view: &StoreView, operation: &VolumeOperation) -> Option<String> {
-    let node = view
-        .node(&operation.node)
-        .filter(|node| !supports_histories(node))?;
-    let option = operation.volumes.iter().find_map(|volume| {
-        let policy = volume.policy.as_ref()?;
-        match &view.backup_store(&policy.store)?.location {
-            _ if !volume.path.is_empty() => Some("restoring one path"),
-            _ if !policy.exclude.is_empty() => Some("excludes"),
-            StoreLocation::S3(bucket) if bucket.virtual_host => Some("virtual-host addressing"),
-            StoreLocation::S3(_) | StoreLocation::Folder(_) => None,
-        }
-    })?;
-    Some(format!(
-        "node {} runs an older version of Shoal, which does not support {option}; upgrade it",
-        node.name()
-    ))
-}
-
 /// Returns whether the target of a restore or move has reported its copies. It may first report one with a
 /// provisional identity, which would begin a new history if the operation had already ended.
 pub fn is_installed(view: &StoreView, operation: &VolumeOperation) -> bool {
@@ -283,11 +256,11 @@ pub fn parse_restored_path(text: &str) -> Result<String, Rejection> {
     Ok(parts.join("/"))
 }
 
-/// Returns the node that lists and expires the backups of `own`. An older node would not report their lineage.
+/// Returns the node that lists and expires the backups of `own`: that node if it is ready, or else a manager.
 pub fn repository_node(view: &StoreView, own: &NodeId) -> NodeId {
     let mut nodes = view.node(own).into_iter().chain(view.managers());
-    let capable = nodes.find(|node| node.status.state == NodeState::Ready && supports_histories(node));
-    capable.map_or(own, |node| &node.id).clone()
+    let ready = nodes.find(|node| node.status.state == NodeState::Ready);
+    ready.map_or(own, |node| &node.id).clone()
 }
 
 /// Volumes of a lost node that must be restored together.

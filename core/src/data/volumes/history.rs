@@ -14,7 +14,7 @@ pub use selection::{BackupQuery, Candidates, Selection, find, select};
 use super::{has, holds, identity};
 use crate::{
     model::{Backup, BackupStatus, Cluster, DataId, Incarnation, Lineage, NodeId, RestorePoint, WallTime},
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::collections::BTreeMap;
 
@@ -95,8 +95,6 @@ impl History {
         };
         if history.data.is_none() && node.is_some_and(|node| holds::is_lost(view, node)) {
             history.learn_identity(backups);
-        } else if view.version() < format::DATA_IDENTITIES {
-            history.follow_last_identity(backups);
         }
         let members = history.members(backups);
         history.adopted |= members
@@ -105,21 +103,8 @@ impl History {
         history
     }
 
-    /// Returns the history that a backup of `data` continues, in a cluster whose format cannot store identities. Data other
-    /// than that of the last backup begins a new history, so that it does not expire its predecessor's backups.
-    #[must_use]
-    pub fn of_reported_data(mut self, data: DataId, backups: &[Backup]) -> Self {
-        // The first identity also adopts the backups that the last release makes if the cluster goes back.
-        self.adopted = match &self.data {
-            None => self.adopted || backups.is_empty(),
-            Some(last) => self.adopted && *last == data,
-        };
-        self.data = Some(data);
-        self
-    }
-
-    /// Returns the history of the backups that have no lineage. A leader of an older release knows no other.
-    pub fn without_lineage() -> Self {
+    /// Returns the history of the backups that have no lineage.
+    fn without_lineage() -> Self {
         Self {
             adopted: true,
             ..Self::default()
@@ -201,7 +186,7 @@ impl History {
     /// Returns whether the next backup would begin this history beside backups that the cluster has no record of.
     /// A schedule must not do that, because the user may have yet to restore them.
     pub fn would_supersede(&self, backups: &[Backup]) -> bool {
-        // An older node's first backup has no lineage, and a change of leader may have left it unrecorded.
+        // A backup of an older release has no lineage, and a change of leader may have left it unrecorded.
         let is_earlier = |it: &Backup| it.lineage.is_some() || predates(it, self.status.checked_at);
         self.status.store.is_empty() && self.newest(backups).is_none() && backups.iter().any(is_earlier)
     }
@@ -246,20 +231,6 @@ impl History {
         let ours = lineages.filter(|(_, it)| self.writers.contains(&it.writer));
         let newest = ours.max_by_key(|(position, _)| *position);
         (self.data, self.adopted) = newest.map_or((None, true), |(_, it)| (it.data.clone(), it.adopted));
-    }
-
-    /// Takes the identity from the newest backup that names one, if this cluster made such a backup.
-    fn follow_last_identity(&mut self, backups: &[Backup]) {
-        let is_identified = |it: &Lineage| it.data.is_some() && self.writers.contains(&it.writer);
-        let identified = backups
-            .iter()
-            .filter(|it| it.lineage.as_deref().is_some_and(is_identified));
-        if let Some(lineage) = identified
-            .max_by_key(|it| position(it))
-            .and_then(|it| it.lineage.as_ref())
-        {
-            (self.data, self.adopted) = (lineage.data.clone(), lineage.adopted);
-        }
     }
 
     /// Returns the history's backups, oldest first.

@@ -10,7 +10,7 @@ use crate::{
         ClusterVolume, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec, VolumeOperation,
     },
     plan::orchestrator::tasks::{is_live, is_stopped},
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{path::Path, sync::Arc};
 
@@ -138,9 +138,7 @@ pub(super) fn is_stale(view: &StoreView, node: &Node, name: &str) -> bool {
 
 /// Returns whether the node's data merely has this name: no service has written to it, and it is no recorded replica.
 pub(super) fn is_stray(view: &StoreView, node: &Node, name: &str) -> bool {
-    let model = node.description.as_ref().map_or(0, |it| it.model_version);
-    model.min(view.version()) >= format::DATA_IDENTITIES
-        && identity::record(node, name).is_none_or(|record| record.writers.is_empty())
+    identity::record(node, name).is_none_or(|record| record.writers.is_empty())
         && view
             .cluster_volume(name)
             .is_none_or(|volume| volume.replica_on(&node.id).is_none())

@@ -10,7 +10,7 @@ use crate::{
         ContainerSpec, DataId, DataRecord, MAX_DATA_WRITERS, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
         MAX_NODE_VOLUMES, MAX_RELEASED_DATA, Node, NodeDescription, Slot, Task,
     },
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{collections::BTreeMap, path::Path};
 
@@ -63,9 +63,6 @@ pub(crate) fn to_mount(view: &StoreView, task: &Task, spec: &ContainerSpec) -> B
 /// released stays, as missing: the node has lost its own records, for example to an older image of its disk.
 pub(crate) fn merge(stored: Option<&NodeDescription>, reported: &mut NodeDescription) {
     let released = std::mem::take(&mut reported.released_data);
-    if reported.model_version < format::DATA_IDENTITIES {
-        return reported.data.clear();
-    }
     let mut folders = reported.data.keys().filter(|name| is_path(name)).count();
     for (name, old) in stored.into_iter().flat_map(|stored| &stored.data) {
         match reported.data.get(name) {

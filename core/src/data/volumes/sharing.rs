@@ -8,7 +8,7 @@ use crate::{
     data::host_paths,
     model::{HostPath, Service, Slot, Task, TaskSpec},
     plan::orchestrator::{global, tasks::is_live},
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -37,11 +37,7 @@ pub(crate) fn sharers<'a>(
     slot: &Slot,
     spec: &TaskSpec,
 ) -> Vec<Sharer<'a>> {
-    let Some(stack) = service
-        .stack
-        .as_ref()
-        .filter(|_| view.version() >= format::VOLUME_NODES)
-    else {
+    let Some(stack) = &service.stack else {
         return Vec::new();
     };
     let data_of = |owner: &Service, spec: &TaskSpec| {

@@ -6,7 +6,7 @@
 
 use super::{ranges::capacity, subnets::UsedSubnets};
 use crate::{
-    model::{AddressPools, Network, NodeId, NodeState, Role},
+    model::{AddressPools, Network, NodeId, Role},
     request::limits::MAX_NODE_NETWORKS,
     store::StoreView,
 };
@@ -15,10 +15,6 @@ use std::{fmt, time::Duration};
 
 /// Interval between attempts to grow a network that is blocked by something outside it, such as a host route.
 pub(crate) const GROWTH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The oldest entry format and worker `model_version` that are known to support a subnet being added to a
-/// network in use.
-const MIN_VERSION: u32 = 11;
 
 /// Maximum IPv4 subnets of a network. Each costs a route in every container and a few rules on every node.
 /// Since each subnet doubles the network, only fragmented pools lead to this many.
@@ -31,8 +27,6 @@ const MAX_ADDRESSES_PER_HOLDER: u32 = 4;
 /// Why a full network that should grow cannot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GrowthBlocker {
-    OldManager,
-    OldNode { hostname: String },
     TooManySubnets,
     WorkerLimit,
     PoolsExhausted { length: u8 },
@@ -47,7 +41,6 @@ pub(super) fn grow(view: &StoreView, network: &Network) -> Result<Option<Network
     let Some(cluster) = view.cluster().filter(|_| is_automatic(network) && is_needed) else {
         return Ok(None);
     };
-    check_versions(view, network)?;
     let mut grown = network.clone();
     let subnet = next_subnet(view, network, &cluster.spec.pools)?;
     grown.status.more.push(subnet.into());
@@ -79,8 +72,6 @@ impl fmt::Display for GrowthBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("it cannot grow ")?;
         match self {
-            Self::OldManager => f.write_str("until all managers are upgraded"),
-            Self::OldNode { hostname } => write!(f, "until node {hostname:?} is upgraded"),
             Self::TooManySubnets => write!(f, "beyond {MAX_GROWN_SUBNETS} subnets"),
             Self::WorkerLimit => write!(
                 f,
@@ -108,21 +99,6 @@ fn has_chosen_v4(network: &Network) -> bool {
 
 fn v4_subnets(network: &Network) -> impl Iterator<Item = IpNet> {
     network.status.ranges().filter(|subnet| subnet.addr().is_ipv4())
-}
-
-fn check_versions(view: &StoreView, network: &Network) -> Result<(), GrowthBlocker> {
-    if view.version() < MIN_VERSION {
-        return Err(GrowthBlocker::OldManager);
-    }
-    let old = view
-        .nodes()
-        .filter(|node| node.status.state != NodeState::Down && network.is_visible_on(&node.id))
-        .filter_map(|node| node.description.as_ref())
-        .find(|description| description.model_version < MIN_VERSION);
-    old.map_or(Ok(()), |description| {
-        let hostname = description.hostname.clone();
-        Err(GrowthBlocker::OldNode { hostname })
-    })
 }
 
 /// Returns the largest free subnet between the default size and the network's current size.

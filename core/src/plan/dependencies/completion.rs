@@ -36,7 +36,7 @@ pub(crate) fn of(view: &StoreView, service: &Service) -> Completion {
 /// Returns the name of data that a completed service has `after` a deploy, and on which it has not run.
 pub(crate) fn unseen_data(before: &StoreView, after: &StoreView, service: &Service) -> Option<String> {
     let stored = before.revision(&service.revision_key())?.completion.clone();
-    // Older entry formats have no record, so only the changes of this deploy are known.
+    // The planner may not have recorded the completion yet.
     let seen = stored.or_else(|| Some(of(before, before.service(&service.id)?)))?;
     let is_seen = |data: &UsedData| {
         seen.get(&data.name)

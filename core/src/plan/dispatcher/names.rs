@@ -44,8 +44,7 @@ pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<
     }
     let container = match (&service.spec.own, &task.status.container) {
         (Some(_), _) => container_id(&service.id),
-        // Prefer the reported ID: a worker of an earlier release uses the legacy format, which differs from
-        // the ID derived below.
+        // Prefer the reported ID: a container that an earlier release created may have the legacy format.
         (None, Some(reported)) => reported.clone(),
         (None, None) => task_container_id(&task.id, 0, ContainerIdFormat::Current),
     };

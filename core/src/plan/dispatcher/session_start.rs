@@ -6,12 +6,12 @@
 use super::{
     assignment::{Assignments, Position, TaskAssignment, build, tasks_for},
     batch::Batch,
-    scope::{data_path_port, pools, tables_for},
+    scope::tables_for,
     sessions::Sessions,
     tables::TablesDiff,
 };
 use crate::{
-    model::{ClusterSpec, NodeId},
+    model::NodeId,
     store::{Event, StoreView},
 };
 
@@ -44,14 +44,7 @@ impl SessionStart {
         }
         let missed = &events[..events.partition_point(|event| event.index <= position.index)];
         let diff = Sessions::replay(&self.view, &self.node, held, &Batch::from_events(missed));
-        let (removed, mut tables) = diff.map(|diff| (diff.removed, diff.tables)).unwrap_or_default();
-        // Always send a non-default data path port. A worker that was just upgraded is up to date by
-        // position, but its previous version ignored the port.
-        let port = data_path_port(&self.view);
-        if port.is_some_and(|port| port != ClusterSpec::default().data_path_port) {
-            tables.pools = Some(pools(&self.view));
-            tables.data_path_port = port;
-        }
+        let (removed, tables) = diff.map(|diff| (diff.removed, diff.tables)).unwrap_or_default();
         Assignments {
             prev: Some(held),
             position,

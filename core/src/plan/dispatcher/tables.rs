@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::IpAddr};
 
 /// The version of the tables' fields and of the rules that derive them. A diff applies only to tables of the same version.
-/// Earlier releases send their entry version instead, so this is never lower than that.
+/// A worker refuses a manager whose version is below the previous release's entry format.
 pub const TABLES_VERSION: u32 = 19;
-const _: () = assert!(TABLES_VERSION >= crate::store::ENTRY_VERSION);
+const _: () = assert!(TABLES_VERSION >= crate::store::format::PREVIOUS_RELEASE);
 
 /// The full network tables of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub struct TablePlacement {
     /// encryption support never sends plaintext traffic to them.
     #[serde(default)]
     pub encrypted: Vec<Addresses>,
-    /// Absent if the task is in `ingress` only, its node is down, or the manager is of an earlier release.
+    /// Absent if the task is in `ingress` only, or its node is down.
     #[serde(default)]
     pub names: Option<TableNames>,
 }
@@ -104,8 +104,7 @@ pub struct TableNetwork {
     /// Whether members can reach only members on the same node.
     #[serde(default)]
     pub local: bool,
-    /// Set for macvlan and ipvlan networks. The subnet fields above are then empty, so that an older worker
-    /// without support for these drivers does not treat the hosts' LAN subnet as an overlay.
+    /// Set for macvlan and ipvlan networks. The subnet fields above are then empty.
     #[serde(default)]
     pub wire: Option<TableUnderlay>,
     /// Whether traffic between members is blocked.

@@ -31,8 +31,8 @@ impl AppliedTables {
         self.awaited = watched_nodes(view).collect();
     }
 
-    /// Records the store position up to which a node has applied its network tables. Nodes of older versions
-    /// report none and are not waited for.
+    /// Records the store position up to which a node has applied its network tables. A node that
+    /// reports none is not waited for.
     pub(super) fn heartbeat(
         &mut self,
         view: &StoreView,

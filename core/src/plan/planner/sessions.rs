@@ -34,8 +34,7 @@ pub enum PlannerInput {
     },
     Heartbeat {
         node: NodeId,
-        /// The version of the cluster's network state that the node has applied. Older nodes do not report
-        /// it.
+        /// The version of the cluster's network state that the node has applied, if it knows that.
         applied_tables: Option<Position>,
     },
     /// The node is shutting down cleanly. A session that merely breaks produces no input: the node is marked

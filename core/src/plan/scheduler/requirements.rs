@@ -4,10 +4,8 @@ use super::{affinity::AffinityRules, generic::GenericReservations};
 use crate::{
     data::{host_paths, volumes},
     model::{
-        CdiDevices, ContainerSpec, Platform, PortMode, Preference, PublishedPort, Resources, Revision,
-        RevisionKey,
+        CdiDevices, Platform, PortMode, Preference, PublishedPort, Resources, Revision, RevisionKey,
         constraint::{self, Constraint},
-        container_fields,
     },
     store::StoreView,
 };
@@ -104,18 +102,9 @@ impl Requirements {
             host_paths,
             encrypted: encrypted.map(|network| network.spec.name.clone()).collect(),
             has_private_users: container.has_private_users(),
-            model_version: model_version(container),
+            model_version: crate::store::format::required_by_task(&revision.task),
         }
     }
-}
-
-fn model_version(container: &ContainerSpec) -> u32 {
-    if container.mounts.iter().any(|mount| mount.source.seed().is_some()) {
-        return 12;
-    }
-    // Workers report their model version only since format 11, so an older version cannot be required.
-    let format = container_fields::required_format(container);
-    if format >= 11 { format } else { 0 }
 }
 
 pub(super) fn host_ports(revision: &Revision) -> impl Iterator<Item = PublishedPort> {

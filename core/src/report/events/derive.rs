@@ -179,7 +179,7 @@ impl EventBuilder<'_> {
                     events.push((EventAction::Unhealthy, error_attributes(is)));
                 }
                 if is.state.is_terminal() && !was.is_some_and(|was| was.state.is_terminal()) {
-                    if is.reason() == Some(TaskReason::OutOfMemory) {
+                    if is.reason == Some(TaskReason::OutOfMemory) {
                         events.push(plain(EventAction::OutOfMemory));
                     }
                     events.push((EventAction::Die, exit_attributes(is)));
@@ -195,8 +195,8 @@ impl EventBuilder<'_> {
         let is = Some(&task.status).filter(|is| is.state == TaskState::Running)?;
         let service = self.service(&task.service);
         if service.is_some_and(|(service, _)| service.spec.own.is_some()) {
-            return match is.reason() {
-                reason if was.is_some_and(|was| was.reason() == reason) => None,
+            return match is.reason {
+                reason if was.is_some_and(|was| was.reason == reason) => None,
                 Some(TaskReason::CheckPassing) => Some(EventAction::Healthy),
                 Some(TaskReason::CheckFailing) => Some(EventAction::Unhealthy),
                 _ => None,
@@ -355,7 +355,7 @@ pub(super) fn hostname(node: &Node) -> &str {
 
 /// Returns whether the task failed its health check. The reason is set as soon as its stop begins.
 fn is_unhealthy(status: &TaskStatus) -> bool {
-    status.reason() == Some(TaskReason::Unhealthy)
+    status.reason == Some(TaskReason::Unhealthy)
 }
 
 fn error_attributes(status: &TaskStatus) -> Attributes {

@@ -1,6 +1,7 @@
 //! The problems of a node: being down, its conditions, and what it reports about its host.
 
 use super::{Observations, Problem, Subject};
+use crate::plan::upgrade;
 use crate::{
     model::{
         Availability, Node, NodeCondition, NodeProblem, NodeProblemKind, NodeState, PathFault,
@@ -106,6 +107,14 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
         let step = format!(
             "start the machine and its shoald, check its network to the managers, or run {demote}`shoal node rm {name}` if it is gone for good"
         );
+        let release = node
+            .description
+            .as_ref()
+            .map(|description| upgrade::check_release("it", description.model_version));
+        let step = match release {
+            Some(Err(refusal)) => refusal.message,
+            Some(Ok(())) | None => step,
+        };
         return Vec::from_iter(
             (!is_in_maintenance).then(|| subject.has("node-down", &node.status.message, step)),
         );
@@ -113,7 +122,7 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
     let kind = |problem: &NodeProblem| {
         let condition = node.conditions().find(|it| it.problem(name).what == problem.what);
         condition.map_or(
-            if problem.kind() == Some(NodeProblemKind::UnpublishedPort) {
+            if problem.kind == Some(NodeProblemKind::UnpublishedPort) {
                 "port-taken"
             } else {
                 "node-problem"
@@ -125,7 +134,7 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
         .description
         .iter()
         .flat_map(|it| &it.problems)
-        .filter(|problem| !problem.kind().is_some_and(NodeProblemKind::is_remark));
+        .filter(|problem| !problem.kind.is_some_and(NodeProblemKind::is_remark));
     let mut problems = Vec::from_iter(reported.map(|it| subject.has(kind(it), &it.what, &it.remedy)));
     for condition in seen.conditions.get(&node.id).into_iter().flatten() {
         if problems.iter().all(|it| it.kind != condition.name()) {

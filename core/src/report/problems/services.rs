@@ -53,8 +53,6 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
                 "deploy the stack again, which repeats it",
             )
         }),
-        crate::plan::upgrade::unenforced_limit(view, &service.spec)
-            .map(|cause| subject.has("limit-ignored", cause, "upgrade or remove those nodes")),
         of_limits(view, service, &subject),
     ];
     found
@@ -155,7 +153,7 @@ fn slot_fault(
         .rfind(|it| !is_live(it))
         .is_some_and(|it| it.status.state == TaskState::Complete);
     let is_periodic = has_succeeded && spec.restart.delay >= Some(PERIODIC_DELAY);
-    if task.status.reason() == Some(TaskReason::CheckFailing) && spec.container.keeps_files() {
+    if task.status.reason == Some(TaskReason::CheckFailing) && spec.container.keeps_files() {
         Some("unhealthy")
     } else if is_blocked && !is_held(view, task) {
         Some("replicas-missing")

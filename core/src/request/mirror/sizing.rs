@@ -16,7 +16,7 @@ use crate::{
         transaction::{PlanResult, Transaction},
         volume_record::check_capacity,
     },
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +58,7 @@ pub(in crate::request) fn deploy(
             )));
         };
         settings.push(StackSettingChange {
-            subject: format!("{}{name}", crate::model::reason_texts::MIRROR_SUBJECT),
+            subject: format!("{}{name}", crate::request::MIRROR_SUBJECT),
             mirror: Some(name.clone()),
             action,
             details: Vec::from_iter(detail),
@@ -82,9 +82,6 @@ pub(super) fn set(
     size: u64,
     probes: &mut Probes,
 ) -> PlanResult<(StackAction, Option<String>)> {
-    if tx.version < format::MIRRORS {
-        return Err(crate::plan::upgrade::unsupported(tx.version, "a mirrored volume"));
-    }
     if !SIZES.contains(&size) {
         return Err(refusal(
             name,

@@ -12,7 +12,7 @@ use crate::{
         transaction::{PlanResult, Transaction},
         volume_record::check_capacity,
     },
-    store::{StoreView, format},
+    store::StoreView,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) fn apply(tx: &mut Transaction<'_>, name: &str, message: &MirrorSync) 
     let known = message
         .known
         .as_ref()
-        .filter(|(was, it)| it.copy_on(was).is_some() && tx.version >= format::MIRRORS);
+        .filter(|(was, it)| it.copy_on(was).is_some());
     let stored = view.cluster_volume(name).and_then(|it| it.mirror.clone());
     let Some(mut record) = known
         .and_then(|it| revive(view, name, stored.as_ref(), node, &it.1))

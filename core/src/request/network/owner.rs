@@ -4,28 +4,16 @@
 
 use super::{PlanResult, Transaction};
 use crate::{
-    model::{NetworkSpec, NodeId, Role},
+    model::{NetworkSpec, NodeId},
     request::node,
-    store::format,
 };
 
-/// Checks that the owner exists, and returns the spec to store. While a manager is too old to store an
-/// owner, a manager's network is created cluster-wide, as earlier releases did. A worker's is rejected later,
-/// because workers may not create cluster-wide objects.
-pub(super) fn resolve_spec(tx: &Transaction<'_>, spec: &NetworkSpec) -> PlanResult<NetworkSpec> {
-    let owner = spec.node.as_ref().map(|id| node::get(&tx.view, id));
-    let owner = owner
-        .transpose()
-        .map_err(|rejection| rejection.with_field("node"))?;
-    if tx.version >= format::NODE_NETWORKS || owner.is_some_and(|node| node.spec.role == Role::Worker) {
-        return Ok(spec.clone());
+/// Checks that the network's owner exists, if it has one.
+pub(super) fn check_exists(tx: &Transaction<'_>, spec: &NetworkSpec) -> PlanResult<()> {
+    if let Some(id) = &spec.node {
+        node::get(&tx.view, id).map_err(|rejection| rejection.with_field("node"))?;
     }
-    Ok(NetworkSpec {
-        node: None,
-        host_gateways: false,
-        created_with: String::new(),
-        ..spec.clone()
-    })
+    Ok(())
 }
 
 /// Removes the networks of a removed node. Its containers must already have been removed.

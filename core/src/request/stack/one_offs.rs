@@ -51,7 +51,7 @@ impl Deploy<'_> {
     ///
     /// A job that no service awaits is only reported, because it may overwrite data that has just been restored.
     pub(super) fn repeat_migrations(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
-        if self.starts_ended(tx) {
+        if self.options.starts_ended {
             return Ok(());
         }
         for change in &mut self.changes {

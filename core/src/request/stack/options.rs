@@ -9,7 +9,6 @@ use crate::{
         transaction::{PlanResult, Transaction},
         validate,
     },
-    store::format,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -88,11 +87,6 @@ impl DeployOptions {
 }
 
 impl Deploy<'_> {
-    /// Returns whether services are started again instead of being replaced. An older entry format cannot store that.
-    pub(super) fn starts_ended(&self, tx: &Transaction<'_>) -> bool {
-        self.options.starts_ended && tx.version >= format::STOPPED_SERVICES
-    }
-
     /// Creates the generated secrets that do not exist. They outlive the stack.
     pub(super) fn generate_secrets(&self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         for (name, content) in &self.options.generated {
@@ -116,7 +110,7 @@ impl Deploy<'_> {
 
     /// Starts the selected services that have ended, and decides which of those that start wait for their dependencies.
     pub(super) fn start_services(&mut self, tx: &mut Transaction<'_>) {
-        let starts_ended = self.starts_ended(tx);
+        let starts_ended = self.options.starts_ended;
         for change in self
             .changes
             .iter_mut()

@@ -63,26 +63,30 @@ fn stack(choice: Option<&str>) -> Request {
 
 #[test]
 fn redeploy_keeps_encryption() {
-    let older = ENCRYPTED_NETWORKS - 1;
-    // Columns: the entry format at creation, the `encrypted` option at creation, the option at the redeploy,
-    // and whether the network is then encrypted (`None` if the redeploy is rejected).
-    for (version, created, next, stays) in [
-        (older, None, None, Some(false)),
-        (older, None, Some("false"), Some(false)),
-        (older, None, Some("true"), None),
-        (ENTRY_VERSION, None, None, Some(true)),
-        (ENTRY_VERSION, None, Some("true"), Some(true)),
-        (ENTRY_VERSION, None, Some("false"), None),
-        (ENTRY_VERSION, Some("0"), None, Some(false)),
-        (ENTRY_VERSION, Some("0"), Some("false"), Some(false)),
+    // Stands for a network that was stored before networks had the option.
+    const UNSET: &str = "false";
+    // Columns: the `encrypted` option at creation, the option at the redeploy, and whether the network is then
+    // encrypted (`None` if the redeploy is rejected).
+    for (created, next, stays) in [
+        (Some(UNSET), None, Some(false)),
+        (Some(UNSET), Some("false"), Some(false)),
+        (Some(UNSET), Some("true"), None),
+        (None, None, Some(true)),
+        (None, Some("true"), Some(true)),
+        (None, Some("false"), None),
+        (Some("0"), None, Some(false)),
+        (Some("0"), Some("false"), Some(false)),
     ] {
-        let case = format!("made with {created:?} by version {version}, then {next:?}");
+        let case = format!("made with {created:?}, then {next:?}");
         let mut world = World::new();
-        world.version = version;
         world.execute(&bootstrap_request());
-        assert_eq!(is_encrypted(&world, INGRESS), version == ENTRY_VERSION, "{case}");
+        assert!(is_encrypted(&world, INGRESS), "{case}");
         world.execute(&stack(created));
-        world.version = ENTRY_VERSION;
+        if created == Some(UNSET) {
+            let mut network = Network::clone(world.store.view().network_by_name("app_in").unwrap());
+            network.spec.options.clear();
+            world.apply(vec![network.into()]);
+        }
         let before = world.store.view().network_by_name("app_in").unwrap().clone();
         match (world.plan(&stack(next)), stays) {
             (Ok((changes, _)), Some(expect)) => {

@@ -61,34 +61,3 @@ fn container_name_does_not_start_new_run() {
     world.execute(&update);
     assert_eq!(world.store.view().service_by_name("web").unwrap().revision, 1);
 }
-
-#[test]
-fn jobs_need_entry_format_5() {
-    let world = World::new();
-    let in_stack = StackSpec {
-        name: "app".to_owned(),
-        services: [("web".to_owned(), job(1))].into(),
-        ..StackSpec::default()
-    };
-    let requests = [
-        Request::CreateService { spec: job(1) },
-        Request::DeployStack {
-            spec: in_stack,
-            prune: false,
-        },
-    ];
-    for request in requests {
-        let at = |version| {
-            let mut ctx = RequestContext {
-                ids: &mut IdGen::from_number(1),
-                now: Timestamp(1),
-                table_progress: TableProgress::default(),
-                wall: WallTime(1),
-                version,
-            };
-            plan(world.store.view(), &request, &mut ctx)
-        };
-        assert_eq!(at(4).unwrap_err().code, RejectionCode::Unsupported);
-        assert!(at(5).is_ok());
-    }
-}

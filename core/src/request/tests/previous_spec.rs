@@ -2,10 +2,9 @@
 
 use super::*;
 
-fn world_with(spec: ServiceSpec, version: u32) -> World {
+fn world_with(spec: ServiceSpec) -> World {
     let mut world = World::new();
     world.execute(&bootstrap_request());
-    world.version = version;
     world.execute(&Request::CreateService { spec });
     world
 }
@@ -36,7 +35,7 @@ fn sent_by_docker() -> ServiceSpec {
 
 #[test]
 fn restoring_swaps_the_whole_spec() {
-    let mut world = world_with(sent_by_docker(), ENTRY_VERSION);
+    let mut world = world_with(sent_by_docker());
     assert_eq!(current(&world).previous_spec, None);
     edit(&mut world, |spec| {
         spec.task.container.image = "web:2".to_owned();
@@ -60,7 +59,7 @@ fn restoring_swaps_the_whole_spec() {
 
 #[test]
 fn restoring_undoes_scaling_without_an_update() {
-    let mut world = world_with(web(), ENTRY_VERSION);
+    let mut world = world_with(web());
     let scales = vec![("web".to_owned(), 4)];
     world.execute(&Request::ScaleServices { scales });
     let back = restore(&mut world);
@@ -73,24 +72,27 @@ fn a_restored_job_runs_again() {
         mode: Mode::GlobalJob,
         ..web()
     };
-    let mut world = world_with(job.clone(), ENTRY_VERSION);
+    let mut world = world_with(job.clone());
     edit(&mut world, |spec| spec.task.container.tty = true);
     let back = restore(&mut world);
     assert_eq!((back.spec, back.revision), (job, 3));
 }
 
 #[test]
-fn an_older_format_stores_neither_field_and_restores_the_revision() {
-    let mut world = world_with(sent_by_docker(), 12);
-    assert_eq!(current(&world).spec, web());
+fn a_service_without_a_previous_spec_returns_to_its_previous_revision() {
+    let mut world = world_with(web());
     edit(&mut world, |spec| spec.task.container.tty = true);
-    assert_eq!(current(&world).previous_spec, None);
+    let stored = Service {
+        previous_spec: None,
+        ..current(&world)
+    };
+    world.apply(vec![stored.into()]);
     assert_eq!(restore(&mut world).spec, web());
 }
 
 #[test]
 fn only_a_docker_client_lowers_the_force_counter() {
-    let mut world = world_with(web(), ENTRY_VERSION);
+    let mut world = world_with(web());
     for (counter, docker_spec, expect) in [(9, "{}", (9, 2)), (4, "{}", (4, 3)), (0, "", (4, 3))] {
         edit(&mut world, |spec| {
             spec.task.force_update = counter;

@@ -169,28 +169,3 @@ fn rollback_needs_usable_target() {
     };
     assert_eq!(world.plan(&stale).unwrap_err().code, RejectionCode::Stale);
 }
-
-#[test]
-fn newer_update_options_need_entry_format_4() {
-    let mut world = World::new();
-    world.execute(&Request::CreateService { spec: web() });
-    for (expect, change) in [
-        (
-            true,
-            (|s| s.update.monitor = std::time::Duration::ZERO) as fn(&mut ServiceSpec),
-        ),
-        (false, |s| s.update.order = UpdateOrder::StartFirst),
-        (false, |s| s.rollback.parallelism = 2),
-    ] {
-        let request = world.update(1, change, false);
-        let mut ctx = RequestContext {
-            ids: &mut world.ids,
-            now: Timestamp(1),
-            table_progress: TableProgress::default(),
-            wall: WallTime(1),
-            version: 3,
-        };
-        let planned = plan(world.store.view(), &request, &mut ctx);
-        assert_eq!(planned.is_ok(), expect, "{planned:?}");
-    }
-}

@@ -34,7 +34,7 @@ pub(super) fn prepare(tx: &mut Transaction<'_>, operation: &mut VolumeOperation)
 /// new one.
 fn restored_identity(tx: &mut Transaction<'_>, target: &Node, volume: &OperationVolume) -> Option<DataId> {
     let (name, backup) = (&volume.name, volume.backup.as_ref()?);
-    if volume.data.is_some() || is_in_place(target, volume) || !backups::supports_histories(target) {
+    if volume.data.is_some() || is_in_place(target, volume) {
         return volume.data.clone();
     }
     let record = tx

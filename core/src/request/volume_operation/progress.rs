@@ -17,7 +17,7 @@ use crate::{
         transaction::{PlanResult, Transaction},
         volume_record::{add_stale, edit, edit_status, identify, place},
     },
-    store::{format, resolve},
+    store::resolve,
 };
 use std::{collections::BTreeSet, path::Path};
 
@@ -131,13 +131,8 @@ fn outdate_migrations(tx: &mut Transaction<'_>, operation: &VolumeOperation) -> 
     if migrations.is_empty() {
         return String::new();
     }
-    // Older entry formats cannot record the restore for the next deploy.
-    let remedy = match tx.view.version() >= format::OUTCOMES {
-        true => "the next deploy repeats them",
-        false => "repeat each with `shoal service update --force NAME`",
-    };
     let names = Vec::from_iter(migrations).join(", ");
-    format!("the restored data may lack the changes of {names}; {remedy}")
+    format!("the restored data may lack the changes of {names}; the next deploy repeats them")
 }
 
 /// Ends the backup that follows a restore, so that it does not block the user's next attempt. It stays due.

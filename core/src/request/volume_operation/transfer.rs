@@ -16,7 +16,7 @@ use crate::{
         transaction::{PlanResult, Transaction},
         volume_record::{check_capacity, track, unused_number},
     },
-    store::{StoreView, format, resolve},
+    store::{StoreView, resolve},
 };
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -52,7 +52,7 @@ pub(super) fn move_volumes(
         return Err(Rejection::new(RejectionCode::Conflict, message));
     }
     for path in names.iter().filter(|name| volumes::is_path(name)) {
-        check_folder_move(view, path, from, target)?;
+        check_folder_move(view, path, target)?;
     }
     if let Some(name) = names.iter().find(|name| volumes::reports(target, name)) {
         let host = target.name();
@@ -112,26 +112,8 @@ fn moving_group(users: &[DataUser<'_>], mut names: BTreeSet<String>) -> PlanResu
     }
 }
 
-/// Rejects moving a folder with a node that cannot, or into or over a data folder of the target.
-fn check_folder_move(view: &StoreView, path: &str, from: &Node, target: &Node) -> PlanResult<()> {
-    if view.version() < format::DATA_IDENTITIES {
-        return Err(crate::plan::upgrade::unsupported(
-            view.version(),
-            &format!("moving the folder {path}"),
-        ));
-    }
-    let is_old = |node: &&Node| {
-        node.description
-            .as_ref()
-            .is_none_or(|it| it.model_version < format::DATA_IDENTITIES)
-    };
-    if let Some(node) = [from, target].into_iter().find(is_old) {
-        let message = format!(
-            "node {} runs an older version of Shoal, which cannot move the folder {path}",
-            node.name()
-        );
-        return Err(Rejection::new(RejectionCode::Unsupported, message).with_hint("upgrade it first"));
-    }
+/// Rejects moving a folder into or over a data folder of the target.
+fn check_folder_move(view: &StoreView, path: &str, target: &Node) -> PlanResult<()> {
     let overlaps = |other: &String| other == path || is_below(other, path) || is_below(path, other);
     match usage::on_node(view, target).into_iter().find(overlaps) {
         Some(other) => {
@@ -400,13 +382,6 @@ fn succession(
 
 /// Describes why the node cannot take the volumes, if it cannot.
 fn obstacle(view: &StoreView, node: &Node, names: &BTreeSet<String>) -> Option<String> {
-    if node
-        .description
-        .as_ref()
-        .is_none_or(|it| it.model_version < format::BACKUPS)
-    {
-        return Some("it runs an older version of Shoal".to_owned());
-    }
     let name = names
         .iter()
         .find(|name| !volumes::has(view, node, name) && volumes::reports(node, name))?;

@@ -12,7 +12,7 @@ use crate::{
         VolumeDriver, templates,
     },
     review::{Finding, FindingCode},
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{collections::BTreeSet, path::Path};
 
@@ -126,15 +126,9 @@ fn of_mount(
             "{subject} is not backed up: its name changes with every task; use {{{{.Task.Slot}}}} instead"
         ));
     }
-    let paths = survey.nodes.values().filter_map(|node| node.paths.get(name));
-    let existing = Vec::from_iter(paths.filter(|it| it.state == HostPath::Present));
-    if existing.iter().any(|it| it.in_memory) {
-        return Some(not_on_disk(name, "it is on a tmpfs"));
-    }
-    // Only its identity makes a folder data that Shoal has not created.
-    let lacks_identity = view.version() < format::DATA_IDENTITIES && !survey.project_paths.contains(name);
-    (lacks_identity && !existing.is_empty())
-        .then(|| format!("{subject} is not backed up until all managers are upgraded"))
+    let mut paths = survey.nodes.values().filter_map(|node| node.paths.get(name));
+    let is_in_memory = paths.any(|path| path.state == HostPath::Present && path.in_memory);
+    is_in_memory.then(|| not_on_disk(name, "it is on a tmpfs"))
 }
 
 fn not_on_disk(name: &str, reason: &str) -> String {

@@ -207,19 +207,3 @@ fn ports_are_published_only_while_the_container_has_a_network() {
     change(&mut world, &id, Change::Connect(Box::new(named("app"))));
     assert_eq!(modes(&world), [PortMode::Host]);
 }
-
-#[test]
-fn older_managers_allow_a_cluster_wide_network_only_to_a_manager() {
-    let mut world = World::of_version(7, &AddressPools::default(), 12);
-    let mut create_as = |name: &str, role: Role| {
-        let (mut node, description) = world::node(&mut world.ids, name);
-        node.spec.role = role;
-        let spec = bridge(name, &node.id);
-        world.add_node(node, description);
-        create_network(&mut world, spec)
-    };
-    let rejection = create_as("worker", Role::Worker).unwrap_err();
-    assert_eq!(rejection.code, RejectionCode::Unsupported);
-    let id = create_as("manager", Role::Manager).unwrap();
-    assert_eq!(world.view().network(&id).unwrap().spec.node, None);
-}

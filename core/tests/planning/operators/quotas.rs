@@ -6,7 +6,6 @@ use shoal_core::{
     plan::quota::Resource,
     request::{RunSource, ServiceChange},
     review::FindingCode,
-    store::format::PREVIOUS_RELEASE,
 };
 
 const GIB: u64 = 1 << 30;
@@ -206,12 +205,6 @@ fn a_quota_precedes_and_outlives_its_stack() {
     assert_eq!(
         set_quota(&mut world, Some(memory(0))).unwrap_err().code,
         RejectionCode::Invalid
-    );
-
-    let mut old = World::of_version(1, &AddressPools::default(), PREVIOUS_RELEASE);
-    assert_eq!(
-        set_quota(&mut old, Some(replicas)).unwrap_err().code,
-        RejectionCode::Unsupported
     );
 }
 

@@ -4,7 +4,6 @@ use super::*;
 use shoal_core::{
     report::{explain, verdict},
     request::{RunSource, pending_user_namespaces},
-    store::format::PREVIOUS_RELEASE,
 };
 
 fn configure(world: &mut World, edit: impl FnOnce(&mut ClusterSpec)) -> Result<Response, Rejection> {
@@ -165,22 +164,6 @@ fn only_a_node_with_the_ability_is_chosen() {
     world.run_workers();
     assert_eq!(world.workers[&node].tasks.len(), 1);
     assert_eq!(tones(&world), [verdict::Tone::Good]);
-}
-
-#[test]
-fn an_unfinalised_cluster_accepts_only_the_hosts_namespace() {
-    let mut world = World::of_version(1, &AddressPools::default(), PREVIOUS_RELEASE);
-    let host = create("host", |container| {
-        container.user_namespace = Some(UserNamespace::Host);
-    });
-    world.request(&host).unwrap();
-    for result in [
-        world.request(&create("web", private)),
-        configure(&mut world, |spec| spec.operator_userns = true),
-        configure(&mut world, |spec| spec.default_pids_limit = Some(100)),
-    ] {
-        assert_eq!(result.unwrap_err().code, RejectionCode::Unsupported);
-    }
 }
 
 #[test]

@@ -120,28 +120,26 @@ fn a_backup_that_finds_damage_makes_a_check_due() {
 }
 
 #[test]
-fn stalls_and_failed_retention_are_recorded_from_format_18() {
-    for (version, is_recorded) in [(17, false), (18, true)] {
-        let (mut world, ..) = cluster_in(World::of_version(1, &AddressPools::default(), version));
-        schedule(&mut world);
-        let request = scheduled(&world).pop().unwrap();
-        let id = start(&mut world, request).unwrap();
-        advance(&mut world, &id, OperationProgress::Stalled(true));
-        assert_eq!(replica(&world).backup.stalled, is_recorded);
-        let (name, error) = ("data".to_owned(), "denied".to_owned());
-        advance(
-            &mut world,
-            &id,
-            OperationProgress::Retention {
-                name,
-                replica: 1,
-                error,
-            },
-        );
-        advance(&mut world, &id, complete(2));
-        let status = replica(&world).backup;
-        assert_eq!((status.stalled, status.has_problem()), (false, is_recorded));
-    }
+fn stalls_and_failed_retention_are_recorded() {
+    let (mut world, ..) = cluster_in(World::new(1));
+    schedule(&mut world);
+    let request = scheduled(&world).pop().unwrap();
+    let id = start(&mut world, request).unwrap();
+    advance(&mut world, &id, OperationProgress::Stalled(true));
+    assert!(replica(&world).backup.stalled);
+    let (name, error) = ("data".to_owned(), "denied".to_owned());
+    advance(
+        &mut world,
+        &id,
+        OperationProgress::Retention {
+            name,
+            replica: 1,
+            error,
+        },
+    );
+    advance(&mut world, &id, complete(2));
+    let status = replica(&world).backup;
+    assert_eq!((status.stalled, status.has_problem()), (false, true));
 }
 
 #[test]

@@ -10,7 +10,6 @@ use shoal_core::{
     data::volumes::identity,
     model::*,
     request::{OperationProgress, Request, Response},
-    store::{ENTRY_VERSION, format::PREVIOUS_RELEASE},
 };
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ fn a_migration_runs_once_more_after_a_restore_of_its_database() {
             .unwrap()
             .depends_on
             .retain(|_| names_database);
-        let (mut world, _) = migrated(ENTRY_VERSION, &spec);
+        let (mut world, _) = migrated(&spec);
         assert_eq!(deploy(&mut world, &spec), [""; 0]);
         assert!(!is_outdated(&world));
         assert!(restore_data(&mut world).contains("may lack the changes of shop_migrate"));
@@ -40,7 +39,7 @@ fn a_migration_runs_once_more_after_a_restore_of_its_database() {
 #[test]
 fn a_migration_runs_again_on_a_new_volume_of_the_same_name() {
     let spec = shop("data");
-    let (mut world, node) = migrated(ENTRY_VERSION, &spec);
+    let (mut world, node) = migrated(&spec);
     replace_data(&mut world, &node);
     assert!(is_outdated(&world));
     assert_eq!(deploy(&mut world, &spec), [RUNS_AGAIN]);
@@ -60,28 +59,17 @@ fn data_that_is_reported_after_the_migration_is_not_confused_with_a_later_volume
 }
 
 #[test]
-fn a_restore_that_the_entry_format_cannot_record_says_how_to_repeat_the_migration() {
-    let (mut world, _) = migrated(PREVIOUS_RELEASE, &shop("data"));
-    assert_eq!(
-        restore_data(&mut world),
-        "the restored data may lack the changes of shop_migrate; repeat each with `shoal service update --force NAME`"
-    );
-}
-
-#[test]
 fn a_migration_runs_again_if_its_database_gets_another_volume() {
-    for version in [PREVIOUS_RELEASE, ENTRY_VERSION] {
-        let (mut world, _) = migrated(version, &shop("old"));
-        assert_eq!(deploy(&mut world, &shop("old")), [""; 0]);
-        assert_eq!(deploy(&mut world, &shop("data")), [RUNS_AGAIN]);
-    }
+    let (mut world, _) = migrated(&shop("old"));
+    assert_eq!(deploy(&mut world, &shop("old")), [""; 0]);
+    assert_eq!(deploy(&mut world, &shop("data")), [RUNS_AGAIN]);
 }
 
 #[test]
 fn a_job_that_nothing_awaits_is_named_and_does_not_overwrite_a_restore() {
     let mut spec = shop("data");
     spec.services.remove("web");
-    let (mut world, _) = migrated(ENTRY_VERSION, &spec);
+    let (mut world, _) = migrated(&spec);
     assert_eq!(restore_data(&mut world), "");
     assert_eq!(
         deploy(&mut world, &spec),
@@ -119,8 +107,8 @@ fn shop(name: &str) -> StackSpec {
     }
 }
 
-fn migrated(version: u32, spec: &StackSpec) -> (World, NodeId) {
-    let mut world = World::of_version(1, &AddressPools::default(), version);
+fn migrated(spec: &StackSpec) -> (World, NodeId) {
+    let mut world = World::with_pools(1, &AddressPools::default());
     let node = add_node(&mut world, "n1");
     add_store(&mut world);
     report(&mut world, &node, "data", 1, Some(("shop_db", 1)));

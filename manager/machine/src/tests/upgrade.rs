@@ -11,6 +11,11 @@ const FIRST_INDEX: u64 = 2;
 
 /// Returns a one-entry log in format version 1: a cluster with a node and a service, but no network.
 fn log_without_networks(ids: &mut IdGen) -> RestoredState {
+    old_log(ids, Vec::new())
+}
+
+/// Returns that log, with further changes in its entry.
+fn old_log(ids: &mut IdGen, further: Vec<Change>) -> RestoredState {
     let cluster = Cluster {
         id: ClusterId::mint(ids),
         meta: Meta::default(),
@@ -53,7 +58,7 @@ fn log_without_networks(ids: &mut IdGen) -> RestoredState {
         previous_spec: None,
         automation: Default::default(),
     };
-    let entry = Entry {
+    let mut entry = Entry {
         min_version: 1,
         term: 1,
         changes: vec![
@@ -64,6 +69,7 @@ fn log_without_networks(ids: &mut IdGen) -> RestoredState {
         ],
         ..Entry::default()
     };
+    entry.changes.extend(further);
     let mut disk = RestoredState::default();
     disk.conf_state.voters = vec![7];
     disk.hard_state.term = 1;
@@ -153,4 +159,46 @@ fn upgrade_waits_for_bootstrap_and_runs_once() {
     harness.machine = machine(harness.disk.clone());
     harness.settle();
     assert_eq!(harness.machine.view().networks().count(), 1);
+}
+
+#[test]
+fn an_older_store_is_raised_only_once_every_manager_can_read_it() {
+    use shoal_core::{
+        model::{ManagerStatus, Role},
+        store::format::PREVIOUS_RELEASE,
+    };
+    let mut harness = Harness::new();
+    let status = |entry_version| ManagerStatus {
+        raft_id: 8,
+        address: "10.0.0.8:2377".to_owned(),
+        entry_version,
+    };
+    let mut other = node(&mut harness.ids);
+    other.spec.role = Role::Manager;
+    other.manager = Some(status(PREVIOUS_RELEASE - 1));
+    harness.disk = old_log(&mut harness.ids, vec![other.clone().into()]);
+    harness.machine = machine(harness.disk.clone());
+    harness.settle();
+    harness.propose(5, create("new", 1), None);
+    harness.sync();
+    let view = harness.machine.view();
+    assert_eq!(
+        (view.version(), view.services().count(), view.task_count()),
+        (1, 1, 0)
+    );
+    let refusal = harness.machine.check_managers(&view).unwrap_err();
+    assert!(
+        refusal.message.contains("upgrade every node to 0.4 first"),
+        "{refusal}"
+    );
+
+    let announce = Request::Announce {
+        node: other.id,
+        manager: status(PREVIOUS_RELEASE),
+        key_digest: [0; 32],
+    };
+    harness.propose(6, announce, None);
+    harness.settle();
+    let view = harness.machine.view();
+    assert_eq!((view.version(), view.task_count()), (PREVIOUS_RELEASE, 1));
 }

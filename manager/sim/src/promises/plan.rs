@@ -42,6 +42,7 @@ pub(crate) fn check(
     };
     let gated = Request::Gated {
         gate: Gate {
+            client_format: None,
             refuses: Some(Level::Loss),
             ..Gate::default()
         },

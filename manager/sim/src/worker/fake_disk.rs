@@ -72,7 +72,7 @@ impl FakeDisk {
         match action {
             DiskAction::Install(copies) => {
                 for (name, id) in copies {
-                    // A cluster in an older format has no identities. As in the ledger, a replaced copy then keeps its own.
+                    // As in the ledger, a copy that is installed without an identity keeps that of the data which it replaces.
                     let id = id.or_else(|| Some(self.volumes.get(&name)?.id.clone()));
                     let id = id.unwrap_or_else(|| DataId::mint(&mut self.ids));
                     self.released.remove(&id);

@@ -14,10 +14,7 @@ use shoal_core::{
     model::{IdGen, ManagerStatus, NodeId, Role},
     plan::upgrade,
     request::Request,
-    store::{
-        ENTRY_VERSION, StoreView,
-        format::{PREVIOUS_RELEASE, TRUST},
-    },
+    store::{ENTRY_VERSION, StoreView, format::PREVIOUS_RELEASE},
 };
 
 /// Members may go back to the last release until the first time. Finalisation is requested from the second.
@@ -39,9 +36,7 @@ impl World {
             match may_finalise && self.rng.chance(300) {
                 _ if self.faults_stopped => None,
                 true => Some(Request::FinalizeUpgrade),
-                false if view.version() >= TRUST && self.rng.chance(700) => {
-                    Some(crate::trust::request(&view, &mut self.rng))
-                }
+                false if self.rng.chance(700) => Some(crate::trust::request(&view, &mut self.rng)),
                 false => administrator::request(&view, &mut self.rng),
             }
         });

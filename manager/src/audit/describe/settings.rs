@@ -25,7 +25,7 @@ pub(super) fn of_node(view: &StoreView, request: v1::UpdateNodeRequest) -> Optio
 
 pub(super) fn of_cluster(view: &StoreView, request: &v1::UpdateClusterRequest) -> Option<String> {
     let old = &view.cluster()?.spec;
-    let mut new = request.completed_spec(old).ok()?;
+    let mut new = request.merged_spec(old).ok()?;
     let policy = std::mem::replace(&mut new.backup, old.backup.clone());
     let mut changes = Vec::from_iter(between_policies(old.backup.as_ref(), policy.as_ref()));
     compare("", &to_value(old).ok()?, &to_value(new).ok()?, &mut changes);

@@ -26,8 +26,8 @@ pub(super) enum Verdict {
     Unfit(Option<String>),
 }
 
-/// A candidate's reach, or its obstacle. A node of an older release reports no reach.
-type Offer = Result<(NodeId, Option<Reach>), String>;
+/// A candidate's reach, or its obstacle.  
+type Offer = Result<(NodeId, Reach), String>;
 
 impl Verdict {
     pub(super) fn is_holding(&self) -> bool {
@@ -47,7 +47,7 @@ impl AddressKeeper {
         while fit.len() < CONCURRENT_CHECKS
             && let Some(offer) = offers.next().await
         {
-            match offer.map(|(node, reach)| (node, reach.unwrap_or_default())) {
+            match offer {
                 Ok((node, reach)) if reach.is_flawless() => return Ok(node),
                 Ok(flawed) => fit.push(flawed),
                 Err(obstacle) => first_obstacle = first_obstacle.or(Some(obstacle)),
@@ -71,7 +71,7 @@ impl AddressKeeper {
     pub(super) async fn find_better(&self, it: &Assignment, holder: &Reach) -> Option<NodeId> {
         let mut offers = pin!(self.offers(it, holder.unserved.clone(), CONCURRENT_CHECKS));
         while let Some(offer) = offers.next().await {
-            if let Ok((node, Some(reach))) = offer
+            if let Ok((node, reach)) = offer
                 && reach.is_better_than(holder)
                 && it.state.holder.as_ref() != Some(&node)
             {
@@ -145,7 +145,7 @@ impl AddressKeeper {
             async move {
                 let obstacle = match self.ask(&id, request).await {
                     Some(response) if response.obstacle.is_empty() => {
-                        return Ok((id, response.reach.map(reach)));
+                        return Ok((id, response.reach.map(reach).unwrap_or_default()));
                     }
                     Some(response) => response.obstacle,
                     None => "it does not respond".to_owned(),

@@ -18,13 +18,7 @@ impl Attempt<'_> {
         let (node, volumes) = (&self.operation.node, &self.operation.volumes);
         let mut histories = Vec::new();
         for volume in volumes {
-            let (mut history, listed) = self.read_history(volume).await?;
-            if self.runner.handle.view().version() < format::DATA_IDENTITIES
-                && let Some(data) = self.jobs.reported_identity(node, &volume.name).await?
-            {
-                history = history.of_reported_data(data, &listed);
-            }
-            histories.push((history, listed));
+            histories.push(self.read_history(volume).await?);
         }
         let job = self.backup_job(&histories)?;
         let made = tokio::select! {

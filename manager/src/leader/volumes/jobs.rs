@@ -86,26 +86,6 @@ impl NodeJobs {
         })
     }
 
-    /// Asks a node for the identity of its data. A node of an older release knows none.
-    pub(super) async fn reported_identity(
-        &self,
-        node: &NodeId,
-        name: &str,
-    ) -> Result<Option<DataId>, JobError> {
-        let host = host_name(&self.handle.view(), node);
-        let ask = async {
-            let mut client = LocalClient::new(connect_to_node(&self.broker, node).await?)
-                .max_decoding_message_size(MAX_MESSAGE_BYTES);
-            client.info(v1::InfoRequest {}).await
-        };
-        let info = tokio::select! {
-            result = ask => result.map_err(|error| lost(&host, &error))?.into_inner(),
-            error = self.node_lost(node) => return Err(error),
-        };
-        let record = info.description.and_then(|mut it| it.data.remove(name));
-        Ok(record.and_then(|it| it.id.parse().ok()))
-    }
-
     /// Completes once the node is no longer ready. A connection to a node without power does not fail by itself.
     pub(super) async fn node_lost(&self, node: &NodeId) -> JobError {
         let host = host_name(&self.handle.view(), node);
@@ -201,15 +181,8 @@ pub(crate) fn host_name(view: &StoreView, node: &NodeId) -> String {
 }
 
 fn lost(host: &str, error: &Status) -> JobError {
-    let host = host.to_owned();
-    match error.code() {
-        Code::Unimplemented => JobError::Failed {
-            host,
-            message: "its version of Shoal cannot back up or move volumes; upgrade it".to_owned(),
-        },
-        _ => JobError::Lost {
-            host,
-            message: error_details(error).message,
-        },
+    JobError::Lost {
+        host: host.to_owned(),
+        message: error_details(error).message,
     }
 }

@@ -160,9 +160,6 @@ pub(super) fn repository(view: &StoreView, volume: &OperationVolume) -> Option<R
 impl Attempt<'_> {
     /// Returns the backups that the operation reports.
     async fn perform(&self) -> Result<Vec<Backup>, AttemptError> {
-        if let Some(error) = backups::unsupported_option(&self.runner.handle.view(), &self.operation) {
-            return Err(AttemptError::Failed(error));
-        }
         let check = |percent| self.simple(Action::Check(percent));
         match self.operation.kind {
             OperationKind::Backup => return self.back_up().await,

@@ -45,18 +45,10 @@ impl CaService {
                 parent: None,
             },
         };
-        let certificate = match self.handle.propose(Write::ChangeUser(change), None).await {
-            Ok(_) => certificate,
-            // While an older manager is in the cluster, users cannot be stored. Issue a legacy certificate,
-            // which belongs to no user.
-            Err(WriteError::Propose(ProposeError::Refused(refusal)))
-                if refusal.code == RejectionCode::Unsupported && self.handle.view().user(&name).is_none() =>
-            {
-                self.issue(&request.csr, &Identity::admin(cluster.clone(), &name))
-                    .await?
-            }
-            Err(error) => return Err(write_error_status(error)),
-        };
+        self.handle
+            .propose(Write::ChangeUser(change), None)
+            .await
+            .map_err(write_error_status)?;
         tracing::info!(user = name, issued_by, "client certificate issued");
         Ok(certificate)
     }

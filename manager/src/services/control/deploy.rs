@@ -69,11 +69,6 @@ impl ControlService {
     ) -> Result<v1::DeployStackResponse, Status> {
         let mut spec: StackSpec = parse_spec(message.spec.take())?;
         images::check_limits(request::limits::stack(&spec))?;
-        shoal_core::store::format::older_clients::complete_stack(
-            &mut spec,
-            &self.handle.view(),
-            message.known_format,
-        );
         let options = deploy_options(&message)?;
         // The images of the skipped services may not have been built.
         let skipped = spec
@@ -100,7 +95,10 @@ impl ControlService {
             is_plan: message.plan,
             request_id: message.request_id,
             attempt,
-            gate: message.gate.unwrap_or_default().try_into()?,
+            gate: Gate {
+                client_format: Some(message.known_format),
+                ..message.gate.unwrap_or_default().try_into()?
+            },
             survey: SurveyOptions {
                 project_paths: message.project_paths,
                 may_query_registries: !message.no_resolve_image,
@@ -112,7 +110,7 @@ impl ControlService {
             response
                 .settings
                 .extend(message.mirrors.keys().map(|name| v1::StackSettingChange {
-                    subject: format!("{}{name}", shoal_core::model::reason_texts::MIRROR_SUBJECT),
+                    subject: format!("{}{name}", request::MIRROR_SUBJECT),
                     mirror: Some(name.clone()),
                     ..Default::default()
                 }));
@@ -259,7 +257,7 @@ impl ControlService {
         let changes = services.map(|service| v1::StackChange {
             service: service.spec.name.clone(),
             service_id: Some(service.id.to_string()),
-            revision: stack_history::deployed_revision(&view, stack, service),
+            revision: stack_history::deployed_revision(stack, service),
             ..Default::default()
         });
         let name = &stack.spec.name;

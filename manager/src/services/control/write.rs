@@ -6,6 +6,7 @@
 use super::{ControlService, images, refusal_status, write_error_status};
 use crate::access::{CallScope, Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
+use shoal_core::review::Gate;
 use shoal_core::{
     model::{ClusterSpec, IdGen, RequestId, ServiceSpec, StackSpec, Version},
     plan::{allocator::TableProgress, dispatcher::Position},
@@ -199,10 +200,7 @@ impl ControlService {
         message: v1::UpdateServiceRequest,
         attempt: Attempt,
     ) -> Result<v1::UpdateServiceResponse, Status> {
-        let mut spec = match resolve::service(&self.handle.view(), &message.reference) {
-            Ok(old) => message.completed_spec(&old.spec)?,
-            Err(_) => parse_spec(message.spec)?,
-        };
+        let mut spec: ServiceSpec = parse_spec(message.spec)?;
         scope.check_images(&self.handle.view(), spec.task.container.images())?;
         if !message.no_resolve_image {
             let view = self.handle.view();
@@ -215,6 +213,10 @@ impl ControlService {
             spec,
             force: message.force,
         });
+        let request = Request::Gated {
+            gate: Gate::of_client(message.known_format),
+            request: Box::new(request),
+        };
         let before = self.handle.view();
         let proposed = self.propose_if_changed(request, &message.request_id, attempt);
         let mut revision = 0;
@@ -346,7 +348,7 @@ impl ControlService {
             // the default.
             table_progress: TableProgress::default(),
             wall: crate::driver::wall_now(),
-            // An older store moves to the last release's format with its next entry.
+            // The leader raises an older store before it plans a request.
             version: view.version().max(format::PREVIOUS_RELEASE),
         };
         request::plan(view, request, &mut ctx)
@@ -385,7 +387,7 @@ impl ControlService {
         message: v1::UpdateClusterRequest,
     ) -> Result<v1::UpdateClusterResponse, Status> {
         let spec: ClusterSpec = match self.handle.view().cluster() {
-            Some(cluster) => message.completed_spec(&cluster.spec)?,
+            Some(cluster) => message.merged_spec(&cluster.spec)?,
             None => parse_spec(message.spec)?,
         };
         crate::leader::acme::check_keys(&self.handle.view(), &spec.routing.options)
@@ -397,6 +399,10 @@ impl ControlService {
         let request = Request::UpdateCluster {
             version: Version(message.version),
             spec,
+        };
+        let request = Request::Gated {
+            gate: Gate::of_client(message.known_format),
+            request: Box::new(request),
         };
         self.propose(request, &message.request_id).await?;
         let pending = request::pending_user_namespaces(&self.handle.view());

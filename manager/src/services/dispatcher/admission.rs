@@ -5,7 +5,11 @@
 //! is behind the node, or has different entries at the same index, the managers were restored from a backup,
 //! and the node gets all its assignments again.
 
-use crate::{driver::DriverHandle, routing::NodeRouter, services::read_error_status};
+use crate::{
+    driver::DriverHandle,
+    routing::NodeRouter,
+    services::{read_error_status, refusal_status},
+};
 use shoal_api::{
     convert::{Details, Malformed, status},
     limits::MIN_API_VERSION,
@@ -13,7 +17,10 @@ use shoal_api::{
 };
 use shoal_core::{
     model::{NodeDescription, NodeId, NodeState},
-    plan::dispatcher::{Position, TABLES_VERSION},
+    plan::{
+        dispatcher::{Position, TABLES_VERSION},
+        upgrade,
+    },
     request::validate,
     store::{StoreView, node_identity},
 };
@@ -21,9 +28,6 @@ use tonic::{Status, Streaming};
 
 /// The longest wait for the original of a suspected clone. A worker waits five seconds for its welcome.
 const CLONE_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
-
-/// The first model version whose workers understand `Welcome.history_changed`.
-const MIN_VERSION_FOR_RESTORE: u32 = 12;
 
 /// The parameters of an admitted session.
 pub(super) struct AdmittedSession {
@@ -45,6 +49,8 @@ pub(super) async fn admit(
     let description = description
         .and_then(parse_description)
         .map_err(|reason| status(Details::new(ErrorCode::Invalid, reason).with_field("hello.description")))?;
+    let subject = format!("node {}", description.hostname);
+    upgrade::check_release(&subject, description.model_version).map_err(refusal_status)?;
     let held = Position::from(hello.held.unwrap_or_default());
     let seen = held.max(hello.membership.unwrap_or_default().into());
     let mut view = handle.view();
@@ -56,10 +62,10 @@ pub(super) async fn admit(
             .await
             .map_err(|error| read_error_status(&error))?;
     }
+    upgrade::check_managers(&view, |manager| manager.id == *nodes.own()).map_err(refusal_status)?;
     let local = Position::of(&view);
-    // The node has seen a newer state than the cluster has. Reject it if its epoch is newer, since `cluster
-    // recover` may have left these managers behind, or if it is too old to handle a restore.
-    if local < seen && (local.epoch < seen.epoch || description.model_version < MIN_VERSION_FOR_RESTORE) {
+    // `cluster recover` may have left these managers behind, if the node has seen a newer epoch.
+    if local.epoch < seen.epoch {
         return Err(behind_error(local, seen));
     }
     if view.node(node).is_none() {

@@ -418,24 +418,50 @@ async fn worker_ahead_of_cluster_resyncs_unless_its_epoch_is_newer() {
     let state = tempfile::tempdir().unwrap();
     let manager = TestManager::bootstrap(state.path()).await;
     let own = manager.client(&manager.credentials).await.unwrap();
-    let hello = |epoch, model_version| v1::Hello {
+    let hello = |epoch| v1::Hello {
+        api_version: 1,
+        description: Some(description("one")),
+        held: Some(v1::Position { epoch, index: 999 }),
+        ..v1::Hello::default()
+    };
+    let mut session = Session::open_with_hello(own.clone(), hello(0)).await.unwrap();
+    assert!(matches!(session.next().await, Down::Welcome(welcome) if welcome.history_changed));
+    assert!(first_assignments(session).await.full);
+    let error = Session::open_with_hello(own.clone(), hello(1))
+        .await
+        .err()
+        .unwrap();
+    assert!(error_details(&error).hint.contains("cluster recover"), "{error}");
+    manager.stop().await;
+}
+
+#[tokio::test]
+async fn a_worker_before_the_previous_release_is_refused_and_keeps_its_tasks() {
+    use shoal_core::store::format::PREVIOUS_RELEASE;
+    let state = tempfile::tempdir().unwrap();
+    let manager = TestManager::bootstrap(state.path()).await;
+    let own = manager.client(&manager.credentials).await.unwrap();
+    let hello = |model_version| v1::Hello {
         api_version: 1,
         description: Some(v1::NodeDescription {
             model_version,
             ..description("one")
         }),
-        held: Some(v1::Position { epoch, index: 999 }),
         ..v1::Hello::default()
     };
-    let mut session = Session::open_with_hello(own.clone(), hello(0, 12)).await.unwrap();
-    assert!(matches!(session.next().await, Down::Welcome(welcome) if welcome.history_changed));
-    assert!(first_assignments(session).await.full);
-    for rejected in [hello(1, 12), hello(0, 11)] {
-        let error = Session::open_with_hello(own.clone(), rejected)
-            .await
-            .err()
-            .unwrap();
-        assert!(error_details(&error).hint.contains("cluster recover"), "{error}");
-    }
+    let error = Session::open_with_hello(own.clone(), hello(PREVIOUS_RELEASE - 1))
+        .await
+        .err()
+        .unwrap();
+    let details = error_details(&error);
+    // A worker would take `Forbidden` for its removal, and stop its tasks.
+    assert_eq!(details.code(), v1::ErrorCode::Unsupported);
+    assert!(
+        details.message.contains("upgrade every node to 0.4 first"),
+        "{error}"
+    );
+    Session::open_with_hello(own, hello(PREVIOUS_RELEASE))
+        .await
+        .unwrap();
     manager.stop().await;
 }

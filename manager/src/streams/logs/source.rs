@@ -66,12 +66,10 @@ impl LogSource {
                 options: log.options.clone(),
                 ..LogsRequest::default()
             };
-            match self.call(node, request).await {
-                Ok(stream) => return Ok(LogStream::Shared(stream)),
-                // Older workers do not implement the call.
-                Err(status) if status.code() == Code::Unimplemented => {}
-                Err(status) => return Err(StreamError::Interrupted(status.message().to_owned())),
-            }
+            let stream = self.call(node, request).await;
+            return stream
+                .map(LogStream::Shared)
+                .map_err(|status| StreamError::Interrupted(status.message().to_owned()));
         }
         match self.broker.open(node, Request::Logs(log)).await {
             Ok(pipe) => Ok(LogStream::Exclusive(pipe)),
@@ -88,7 +86,7 @@ impl LogSource {
             Ok::<_, Status>(client.container_logs(request).await?.into_inner())
         };
         let result = call.await;
-        if matches!(&result, Err(status) if status.code() != Code::Unimplemented) {
+        if result.is_err() {
             let mut connections = self.connections();
             if connections
                 .get(node)

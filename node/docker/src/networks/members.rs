@@ -126,7 +126,7 @@ fn id_and_service(resolved: v1::OwnContainer) -> Result<(String, Service), ApiEr
     Ok((resolved.id, resolved.service.unwrap_or_default().try_into()?))
 }
 
-/// Returns the name to send. Managers of earlier releases know the default network only as `ingress`.
+/// Returns the name to send. The default network is stored as `ingress`.
 fn stored_name(name: &str) -> String {
     if name == DEFAULT_BRIDGE { INGRESS } else { name }.to_owned()
 }

@@ -11,8 +11,8 @@ use shoal_api::v1::{self, follow_changes_response::Response, node_changes_client
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 /// How far back, in nanoseconds, a new stream replays changes. Covers a failover to another manager. After a
 /// longer gap, containers are reconciled with the manager's list and other events are lost.
@@ -66,8 +66,6 @@ impl NodeEvents {
     pub(crate) async fn follow(&self, channel: Channel) -> Infallible {
         loop {
             match self.follow_once(channel.clone()).await {
-                // Managers of earlier releases do not know the call.
-                Err(status) if status.code() == Code::Unimplemented => return std::future::pending().await,
                 Err(status) => {
                     tracing::debug!(reason = status.message(), "cannot follow the cluster's changes");
                 }

@@ -7,7 +7,7 @@ use super::origin::Origin;
 use crate::tasks::health::{HealthPlan, ProbeResult};
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::{Exit, Signal};
-use shoal_core::model::{DesiredState, HealthCheck, TaskReason, TaskState, WaitCode, WallTime, reason_texts};
+use shoal_core::model::{DesiredState, HealthCheck, TaskReason, TaskState, WaitCode, WallTime};
 use std::time::{Duration, Instant};
 
 /// An event that the state machine handles.
@@ -227,12 +227,6 @@ impl Report {
             hooks,
             reason: None,
         }
-    }
-
-    /// Returns the reason for the state, also if an older release has stored the report.
-    pub(crate) fn reason(&self) -> Option<TaskReason> {
-        self.reason
-            .or_else(|| reason_texts::task_reason(self.state, &self.message, self.error.as_deref()))
     }
 
     pub(super) fn next_attempt(&mut self) {

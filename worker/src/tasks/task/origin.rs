@@ -47,7 +47,7 @@ pub fn pending_failure(task: &AssignedTask, last: Option<&Report>) -> Option<Sto
     (task.desired < DesiredState::Shutdown).then(|| StopCause {
         error: (last.error.clone())
             .unwrap_or_else(|| "it was being stopped when the daemon was restarted".to_owned()),
-        is_unhealthy: last.reason() == Some(TaskReason::Unhealthy),
+        is_unhealthy: last.reason == Some(TaskReason::Unhealthy),
     })
 }
 
@@ -93,7 +93,7 @@ pub fn origin(
             hooks: HooksRun::default(),
             reason: None,
         }),
-        None if last.is_some_and(|last| last.reason() == Some(TaskReason::NodeShutdown)) => Origin::Stopped {
+        None if last.is_some_and(|last| last.reason == Some(TaskReason::NodeShutdown)) => Origin::Stopped {
             attempt,
             exit_code: last.and_then(|it| it.exit_code),
         },

@@ -172,7 +172,7 @@ impl Container<'_> {
     pub(in crate::commands::stack) fn state(&self) -> State {
         let status = &self.task.status;
         match status.state {
-            TaskState::Running if status.reason() == Some(TaskReason::Paused) => State::Paused,
+            TaskState::Running if status.reason == Some(TaskReason::Paused) => State::Paused,
             TaskState::Running => State::Running,
             _ if self.task.awaits_health() => State::Running,
             state if state.is_terminal() && status.has_run() => State::Exited,
@@ -187,7 +187,7 @@ impl Container<'_> {
         match self
             .task
             .status
-            .reason()
+            .reason
             .filter(|_| self.task.status.state == TaskState::Running)
         {
             Some(TaskReason::CheckPassing) => "healthy",

@@ -30,8 +30,6 @@ pub(crate) enum Policy {
     /// `--ship-files`: like `Auto`, but uploads files and read-only directories even if the running stack
     /// mounts them as host paths or volumes.
     Ship,
-    /// At least one manager does not support project files yet.
-    OldCluster,
 }
 
 /// The file type of a local path.
@@ -262,7 +260,6 @@ impl Decider<'_> {
                     None => host("--host-paths"),
                 };
             }
-            Policy::OldCluster => return host("upgrade all managers to ship project files"),
             Policy::Auto | Policy::Ship => {}
         }
         let may_be_data = is_data_file || matches!(source.kind, PathKind::Dir | PathKind::Missing);

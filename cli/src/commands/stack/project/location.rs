@@ -16,7 +16,7 @@ pub(crate) async fn is_remote(connection: &Connection, dir: &str) -> bool {
     match statuses.unwrap_or_default().pop() {
         Some(status) if !status.identity.is_empty() => identity(dir).ok() != Some(status.identity),
         Some(status) if status.state() == v1::HostPath::Missing => true,
-        // The node is of an earlier release, or is still starting.
+        // The node is still starting.
         Some(_) | None => connection.is_remote(),
     }
 }

@@ -59,7 +59,7 @@ impl Deployment {
             args.omissions = shared_parts(project, &loaded);
             args.omissions.0.extend(skipped_override(project));
         }
-        // A deploy of an earlier release kept no anonymous volumes, and the next one replaces all of its tasks.
+        // Tasks that do not keep their files lose their anonymous volumes when this deploy replaces them.
         let is_outdated = |name: &String| {
             deployed
                 .get(name)

@@ -215,31 +215,6 @@ fn other_data_is_restored_only_if_it_is_named_or_the_only_choice() {
 }
 
 #[test]
-fn new_data_expires_nothing_while_the_store_cannot_record_identities() {
-    let mut backups = Vec::new();
-    let current = |backups: &[Backup]| {
-        let mut history = History {
-            data: None,
-            ..history(1, 0)
-        };
-        history.follow_last_identity(backups);
-        history
-    };
-    for (id, data, at) in [("a1", 1, 1), ("a2", 1, 2), ("b3", 2, 3), ("b4", 2, 4)] {
-        let data = DataId::mint(&mut IdGen::from_number(data));
-        let mut history = current(&backups).of_reported_data(data, &backups);
-        back_up(&mut history, &mut backups, id, at);
-        let expired = history.expired(&backups, last(1), hour(at));
-        backups.retain(|it| !expired.contains(&it.id));
-        assert_eq!(pick(&[(&current(&backups), &backups)], RECOVERY).unwrap(), id);
-    }
-    assert_eq!(
-        Vec::from_iter(backups.iter().map(|it| it.id.as_str())),
-        ["a2", "b4"]
-    );
-}
-
-#[test]
 fn a_concurrent_clusters_backups_are_restored_only_on_request() {
     let (original, backups) = volume("old", &[1, 3]);
     let created_at = |at, history| History {

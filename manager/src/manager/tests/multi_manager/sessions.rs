@@ -35,6 +35,7 @@ impl Worker {
             api_version: 1,
             description: Some(v1::NodeDescription {
                 hostname: format!("host-{node}"),
+                model_version: shoal_core::store::ENTRY_VERSION,
                 os: "linux".to_owned(),
                 arch: "amd64".to_owned(),
                 encryption: Some(v1::NodeEncryption {

@@ -56,10 +56,6 @@ pub(in crate::containers) async fn create(app: App, request: Request) -> Result<
         kernel,
     )?;
     implicit_cluster::ensure(&app).await?;
-    if v1::VersionResponse::is_needed_for(&parsed.spec) {
-        let version = app.shoald.control().version(v1::VersionRequest {}).await?;
-        version.get_ref().check_service(&parsed.spec)?;
-    }
     crate::networks::members::merge_primary(&app, &mut parsed.spec.task.networks).await;
     links::join(&app, &mut parsed.spec, &parsed.links).await?;
     // Plain volumes follow the container, which is rejected if a service has such a volume on another node.

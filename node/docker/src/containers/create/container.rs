@@ -1,7 +1,7 @@
 //! Reads a verified create request into a container spec.
 //!
 //! `read` names every field of the spec, so that a new field does not compile until it is handled here. A value
-//! that equals the default is left unset, so that managers of an earlier release can store the spec.
+//! that equals the default is left unset.
 
 use super::{
     super::{

@@ -46,7 +46,7 @@ fn describe(mount: &Mount, host: &Value, context: &InspectContext) -> Option<Val
             } else {
                 &driver.name
             };
-            let driver = volume.map_or(requested, crate::volumes::driver);
+            let driver = volume.map_or(requested, |volume| &volume.driver);
             // Docker gives the volumes in `Binds` and `Mounts` a shared SELinux label by default.
             let is_labelled = mode.is_empty() && (long.is_some() || short.is_some());
             json!({
