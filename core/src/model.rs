@@ -23,6 +23,7 @@ mod floating;
 pub mod id;
 pub mod kept_files;
 pub mod key;
+mod lifecycle;
 mod maintenance;
 pub mod meta;
 mod mirror;
@@ -66,13 +67,11 @@ pub use backup::{
 };
 pub use bytes::Bytes;
 pub use certificate::{AcmeAccount, AcmeOrder, HostCertificate, IssuedCertificate};
-pub use cluster::{
-    Cluster, ClusterSpec, ClusterStatus, DEFAULT_PIDS_LIMIT, ExternalCa, Hold, IMPLICIT_LABEL, JoinTokens,
-};
+pub use cluster::{Cluster, ClusterSpec, ClusterStatus, DEFAULT_PIDS_LIMIT, ExternalCa, Hold, JoinTokens};
 pub use condition::NodeCondition;
 pub use container::{
-    AWAITS_CLIENT, BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest,
-    Hook, IpcMode, Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,
+    BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest, Hook, IpcMode,
+    Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,
 };
 pub use container_id::{
     ContainerIdFormat, container_id, service_of_container, short_container_id, task_container_id,
@@ -86,6 +85,7 @@ pub use id::{
     StackId, TaskId,
 };
 pub use key::{PublicKey, PublicKeyError};
+pub use lifecycle::{ContainerLifecycle, ServiceLifecycle};
 pub use maintenance::{MAX_PAGE_BYTES, Maintenance};
 pub use meta::{Labels, Meta, Version};
 pub use mirror::{CopyReport, CopyState, Generation, Handover, Mirror, MirrorCopy, MirrorPhase};
@@ -118,10 +118,9 @@ pub use route::{
 pub use route_options::{ANY_HOST, PathMatch, RouteOptions, RoutingOptions};
 pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox, UserNamespace, UserNamespaceSupport};
 pub use service::{
-    Dependency, FINISHES, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec,
-    Protocol, PublishedPort, REMOVE_AT_END, RUN_OF, Removal, RestartCondition, RestartPolicy, Revision,
-    RevisionKey, STOPPED_REPLICAS, Service, ServiceSpec, StartCondition, TaskSpec, UpdateConfig, UpdateOrder,
-    UpdateState, UpdateStatus, VolumeNode,
+    Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,
+    PublishedPort, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec,
+    StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
 };
 pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,

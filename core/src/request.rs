@@ -282,6 +282,8 @@ pub enum Request {
         request: Box<Request>,
         sizes: std::collections::BTreeMap<String, u64>,
         probes: Probes,
+        /// Whether this is the cluster of `shoal dev up`, which uses plain volumes instead.
+        is_development: bool,
     },
     /// A request that is refused if the gate does not admit its effects. It must be the outermost one.
     Gated {
@@ -535,7 +537,8 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
             request,
             sizes,
             probes,
-        } => mirror::deploy(tx, request, sizes, probes),
+            is_development,
+        } => mirror::deploy(tx, request, sizes, probes, *is_development),
         Request::Gated { .. } => Err(Rejection::new(
             RejectionCode::Invalid,
             "a gate must enclose the whole request",

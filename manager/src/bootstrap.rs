@@ -287,6 +287,7 @@ pub(crate) fn first_node(
             since: wall_now(),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: Some(ManagerStatus {
             raft_id: member.raft_id,

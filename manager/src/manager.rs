@@ -87,6 +87,8 @@ pub struct ManagerConfig {
     pub version: String,
     /// The kernel release, as in `uname -r`.
     pub kernel: String,
+    /// Whether this is the cluster of `shoal dev up`.
+    pub is_development: bool,
     pub data_program: DataProgram,
 }
 
@@ -224,6 +226,7 @@ impl Manager {
                 node: node.clone(),
                 version: config.version,
                 kernel: config.kernel,
+                is_development: config.is_development,
             },
             roster: roster_rx,
             audit: audit.clone(),

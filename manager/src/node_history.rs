@@ -6,7 +6,6 @@ use shoal_api::v1;
 use shoal_core::model::{Node, NodeState};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
-use tonic::Code;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -300,6 +300,7 @@ mod tests {
                 since: WallTime(0),
                 at: Timestamp::ZERO,
                 avoided: false,
+                awaits_managers: false,
             },
             manager: Some(ManagerStatus {
                 raft_id: number,

@@ -178,6 +178,7 @@ impl TestManager {
             managers,
             version: "0.0.0-test".to_owned(),
             kernel: "test".to_owned(),
+            is_development: false,
         };
         let manager = Manager::start(
             config,

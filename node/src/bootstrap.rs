@@ -298,6 +298,7 @@ impl Bootstrap for BootstrapService {
             manager_serves: state.manager_serves,
             locked: state.locked,
             implicit: state.implicit,
+            is_development: Some(self.roles.config().dev),
             manager: state.manager.unwrap_or_default(),
             ..v1::StatusResponse::default()
         };

@@ -16,7 +16,7 @@ use crate::desired::{EndpointId, GroupId, Name, NetworkId, PortKey, Record, Revi
 use crate::namespace::NamespaceId;
 
 /// The protocol version. It covers all messages except `Hello`, `HandOver` and `End`, which never change.
-pub const VERSION: u32 = 5;
+pub const VERSION: u32 = 6;
 /// Maximum frame length. A dual-stack group of 10,000 backends takes a third of it.
 pub const MAX_FRAME_LEN: usize = 4 << 20;
 /// Size at which an update is split into another part.
@@ -47,6 +47,15 @@ pub enum Request {
     },
 }
 
+/// The reason why a published port could not be bound.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BindFailure {
+    /// Names the port, and the process that uses it or the error.
+    pub description: String,
+    /// Whether the port is published on an address that this host does not have.
+    pub lacks_address: bool,
+}
+
 /// A message from `shoal-net` to `shoald`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
@@ -67,7 +76,7 @@ pub enum Reply {
         failures: Vec<(EndpointId, String)>,
     },
     /// All ports that could not be bound, with their owners. Sent when the list changes.
-    Taken(Vec<(PortKey, String)>),
+    Taken(Vec<(PortKey, BindFailure)>),
     /// The response to a ping.
     Pong {
         /// The ping's sequence number.

@@ -9,6 +9,7 @@ mod start;
 mod stop;
 mod timeout;
 
+use crate::message::BindFailure;
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
@@ -52,7 +53,7 @@ pub(crate) struct Process {
     /// The configuration socket of the userspace mesh device, if the kernel has no WireGuard.
     mesh: Option<PathBuf>,
     number: u64,
-    taken: BTreeMap<PortKey, String>,
+    taken: BTreeMap<PortKey, BindFailure>,
     /// Containers whose DNS setup failed, with the reason.
     dns_failures: BTreeMap<EndpointId, String>,
     down: Option<String>,
@@ -286,7 +287,7 @@ impl Process {
     }
 
     /// Returns the desired ports that could not be bound, with the reason.
-    pub(crate) fn taken(&self) -> BTreeMap<PortKey, String> {
+    pub(crate) fn taken(&self) -> BTreeMap<PortKey, BindFailure> {
         let desired = &self.desired.ports.ports;
         let taken = self.taken.iter().filter(|(key, _)| desired.contains_key(key));
         taken.map(|(key, reason)| (*key, reason.clone())).collect()

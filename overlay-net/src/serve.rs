@@ -23,6 +23,7 @@ mod udp_listener;
 mod udp_proxy;
 mod wireguard;
 
+use crate::message::BindFailure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -89,7 +90,7 @@ struct Server {
     broken: BTreeMap<EndpointId, DnsClient>,
     /// The parts of an incomplete update.
     parts: Vec<Update>,
-    reported_taken: BTreeMap<PortKey, String>,
+    reported_taken: BTreeMap<PortKey, BindFailure>,
     /// Addresses of exited containers that may still be load balancer backends. Kept until `shoald` or this
     /// process removes them.
     gone: BTreeMap<EndpointId, Vec<IpAddr>>,

@@ -95,8 +95,9 @@ impl std::fmt::Debug for SessionContext {
     }
 }
 
-/// Keeps a session open until the future is dropped or the node has left the cluster.
-pub(crate) async fn keep_open(context: SessionContext, link: watch::Sender<Connectivity>) {
+/// Keeps a session open until the future is dropped or the node has left the cluster. Returns the reason if a manager
+/// refuses this machine as a clone.
+pub(crate) async fn keep_open(context: SessionContext, link: watch::Sender<Connectivity>) -> Option<String> {
     let mut backoff = Backoff::default();
     let mut cut_off_at = Instant::now() + CUT_OFF_AFTER;
     loop {
@@ -111,6 +112,7 @@ pub(crate) async fn keep_open(context: SessionContext, link: watch::Sender<Conne
                 tracing::info!(reason, "the manager ended the session");
                 (reason, next_delay(&mut backoff))
             }
+            SessionOutcome::Cloned(reason) => return Some(reason),
             SessionOutcome::Removed(reason) => {
                 tracing::error!(
                     reason,
@@ -122,7 +124,7 @@ pub(crate) async fn keep_open(context: SessionContext, link: watch::Sender<Conne
         };
         context.contact.send_replace(Contact::Lost(reason));
         if *context.leaving.borrow() == LeaveState::Goodbye {
-            return;
+            return None;
         }
         if *link.borrow() == Connectivity::Session {
             cut_off_at = Instant::now() + CUT_OFF_AFTER;

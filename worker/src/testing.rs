@@ -38,6 +38,7 @@ pub(crate) fn assigned(number: u32) -> AssignedTask {
             attempt: 0,
             state: TaskState::Assigned,
         },
+        service_lifecycle: Default::default(),
     }
 }
 

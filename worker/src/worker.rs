@@ -473,5 +473,6 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         host_paths: BTreeMap::new(),
         volume_drivers: runtime.volumes().plugins().available().borrow().clone(),
         model_version: shoal_core::store::ENTRY_VERSION,
+        upgraded_at: None,
     })
 }

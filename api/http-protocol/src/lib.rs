@@ -80,8 +80,10 @@ pub struct Status {
     /// Whether the proxy has its configuration and accepts connections.
     pub is_serving: bool,
     pub canaries: Vec<CanaryCount>,
-    /// Names the tasks that keep refusing connections.
+    /// Describes the tasks that keep refusing connections.
     pub problems: Vec<String>,
+    /// The name of the service of each of those problems. A proxy of the previous release sends none.
+    pub unreachable_services: Vec<String>,
     /// In Prometheus's text format.
     pub metrics: String,
     /// The services whose requests wait for a task.

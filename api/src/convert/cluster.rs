@@ -38,7 +38,8 @@ wire_struct!(AlertReceiver <=> v1::AlertReceiver {
     spec,
     notified,
     error,
-});
+    is_partly_delivered,
+} with InSentences);
 
 wire_struct!(Cluster <=> v1::Cluster {
     id,
@@ -66,7 +67,7 @@ wire_struct!(ClusterSpec <=> v1::ClusterSpec {
     dashboard_host with OmitDefault,
     default_pids_limit,
     operator_userns,
-});
+} with InLabels for is_implicit);
 
 wire_tuple!(v1::ExternalCas { list } <=> Vec<ExternalCa>);
 

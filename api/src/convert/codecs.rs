@@ -4,6 +4,7 @@
 //! of the stored format, so a field's codec must not change once it has been released.
 
 use super::{Malformed, Wire};
+use shoal_core::store::format::{labels::Labelled, sentences::Recoverable};
 use std::convert::Infallible;
 
 /// Converts with `Wire`. Used for fields without `with`; an absent message is then an error.
@@ -115,5 +116,34 @@ impl<T: Into<u32> + TryFrom<u32>> Saturating<T> {
 
     pub(super) fn decode(self, number: Option<u32>) -> Result<Option<T>, Malformed> {
         Ok(number.map(|number| T::try_from(number).unwrap_or(self.0)))
+    }
+}
+
+/// Converts a whole struct whose modes are labels in the message.
+pub(super) struct InLabels;
+
+impl InLabels {
+    pub(super) fn encode<T: Labelled>(mut value: T) -> T {
+        value.encode_labels();
+        value
+    }
+
+    pub(super) fn decode<T: Labelled>(mut value: T) -> T {
+        value.decode_labels();
+        value
+    }
+}
+
+/// Converts a whole struct with fields that the previous release sends only as a part of a text.
+pub(super) struct InSentences;
+
+impl InSentences {
+    pub(super) fn encode<T>(value: T) -> T {
+        value
+    }
+
+    pub(super) fn decode<T: Recoverable>(mut value: T) -> T {
+        value.recover();
+        value
     }
 }

@@ -90,7 +90,7 @@ wire_struct!(ContainerSpec <=> v1::ContainerSpec {
     literal,
     probe,
     user_namespace,
-});
+} with InLabels for lifecycle);
 
 wire_struct!(CgroupSettings <=> v1::CgroupSettings {
     cpu_period <=> cpu_period_us,

@@ -28,7 +28,7 @@ wire_struct!(TaskAssignment <=> v1::TaskAssignment {
     data,
     awaits_report,
     writer_limits with OmitDefault,
-});
+} with InLabels for service_lifecycle);
 
 wire_struct!(WriterLimits <=> v1::WriterLimits {
     undeclared,

@@ -6,7 +6,10 @@
 use super::Malformed;
 use crate::v1;
 use prost::Message;
-use shoal_core::request::rejection::{FieldError, Rejection, RejectionCode};
+use shoal_core::{
+    request::rejection::{FieldError, Rejection, RejectionCode, RejectionSubject},
+    store::format::sentences,
+};
 use tonic::{Code, Status};
 
 /// The hint for errors that the client can simply retry.
@@ -17,6 +20,9 @@ const MAX_FAULTS: usize = 16;
 
 /// Maximum number of characters in a message or hint, so that the status fits in a header of 8 KiB.
 const MAX_TEXT_CHARS: usize = 2048;
+
+/// Maximum length of the name of a subject. No object has a longer one.
+const MAX_SUBJECT_BYTES: usize = 255;
 
 pub use v1::ErrorDetails as Details;
 
@@ -74,6 +80,12 @@ impl v1::ErrorDetails {
         self.field = field.into();
         self
     }
+
+    /// Returns the name of the object of this kind that the error is about.
+    pub fn subject(&self, kind: &str) -> Option<&str> {
+        let found = self.subjects.iter().find(|subject| subject.kind == kind)?;
+        Some(&found.name)
+    }
 }
 
 pub fn refusal_details(refusal: Rejection) -> Details {
@@ -89,6 +101,14 @@ pub fn refusal_details(refusal: Rejection) -> Details {
         hint: refusal.hint.unwrap_or_default(),
         request_id: String::new(),
         faults: refusal.field_errors.into_iter().map(fault).collect(),
+        subjects: refusal.subjects.into_iter().map(subject_to_wire).collect(),
+    }
+}
+
+fn subject_to_wire(subject: RejectionSubject) -> v1::ErrorSubject {
+    v1::ErrorSubject {
+        kind: subject.kind,
+        name: subject.name,
     }
 }
 
@@ -111,6 +131,9 @@ pub fn status(mut details: Details) -> Status {
     }
     truncate_text(&mut details.message);
     truncate_text(&mut details.hint);
+    details
+        .subjects
+        .retain(|subject| subject.name.len() <= MAX_SUBJECT_BYTES);
     let text = if details.field.is_empty() {
         details.message.clone()
     } else {
@@ -128,10 +151,17 @@ fn truncate_text(text: &mut String) {
 
 /// Returns the details of a status. If the server sent none, derives them from its code and message.
 pub fn error_details(status: &Status) -> Details {
-    if let Some(details) = Some(status.details())
+    if let Some(mut details) = Some(status.details())
         .filter(|bytes| !bytes.is_empty())
         .and_then(|bytes| Details::decode(bytes).ok())
     {
+        if details.subjects.is_empty() {
+            details.subjects.extend(
+                sentences::rejection_subjects(&details.message)
+                    .into_iter()
+                    .map(subject_to_wire),
+            );
+        }
         return details;
     }
     use v1::ErrorCode as E;

@@ -13,6 +13,8 @@
 /// This implements `Wire`, `From` for the message and `TryFrom` for the model type. Errors get the field's
 /// path. With `infallible` before the first type, the model type gets `From` instead of `TryFrom`. A clause
 /// `flatten platform: Platform { os <=> os, }` after the fields maps a nested struct to fields of the message.
+/// A final `with InLabels for FIELD` names a field that labels carry, and `with InSentences` completes the value from
+/// its texts.
 ///
 /// | compile error | remedy |
 /// |---|---|
@@ -47,25 +49,31 @@ macro_rules! wire_fields {
         $model:ident, $wire:ident, $error:ty,
         [$($field:ident [$wire_field:ident $($_name:ident)?] [$codec:expr, $($_codec:expr,)?])+]
         $(flatten $outer:ident: $nested:ident { $($inner:ident <=> $flat:ident,)+ })?
+        $(with $edge:ident $(for $carried:ident)?)?
     ) => {
         impl $crate::convert::Wire<v1::$wire> for $model {
             type Error = $error;
 
             fn into_wire(self) -> v1::$wire {
+                let value = self;
+                $(let value = $crate::convert::codecs::$edge::encode(value);)?
                 v1::$wire {
-                    $($wire_field: $codec.encode(self.$field),)+
-                    $($($flat: self.$outer.$inner,)+)?
+                    $($wire_field: $codec.encode(value.$field),)+
+                    $($($flat: value.$outer.$inner,)+)?
                 }
             }
 
             fn from_wire(wire: v1::$wire) -> Result<Self, $error> {
                 use $crate::convert::DecodeError;
-                Ok($model {
+                let value = $model {
                     $($field: $codec
                         .decode(wire.$wire_field)
                         .map_err(|error| DecodeError::within(error, stringify!($wire_field)))?,)+
                     $($outer: $nested { $($inner: wire.$flat,)+ },)?
-                })
+                    $($($carried: Default::default(),)?)?
+                };
+                $(let value = $crate::convert::codecs::$edge::decode(value);)?
+                Ok(value)
             }
         }
     };

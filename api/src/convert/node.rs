@@ -64,7 +64,7 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,
-});
+} with InLabels for upgraded_at);
 
 wire_struct!(UserNamespaceSupport <=> v1::UserNamespaceSupport {
     obstacle,
@@ -95,11 +95,15 @@ wire_struct!(NodeEncryption <=> v1::NodeEncryption {
     userspace,
 });
 
-wire_struct!(infallible NodeProblem <=> v1::NodeProblem {
+wire_struct!(NodeProblem <=> v1::NodeProblem {
     what,
     remedy,
     kind with UnknownIsNone,
-});
+    condition with UnknownIsNone,
+    port,
+    peer,
+    peer_may_be_dead,
+} with InSentences);
 
 same_variants!(
     NodeProblemKind,
@@ -119,10 +123,21 @@ wire_struct!(NodeStatus <=> v1::NodeStatus {
     since,
     at,
     avoided,
-});
+    awaits_managers,
+} with InSentences);
 
 wire_struct!(infallible ManagerStatus <=> v1::ManagerStatus {
     raft_id,
     address,
     entry_version,
 });
+
+impl v1::StatusResponse {
+    /// Returns whether the daemon runs the cluster of `shoal dev up`. A daemon of the previous release does not state it,
+    /// and only its loopback address shows it.
+    pub fn runs_development_cluster(&self) -> bool {
+        let address = self.listen_address.parse::<std::net::SocketAddr>();
+        self.is_development
+            .unwrap_or_else(|| address.is_ok_and(|address| address.ip().is_loopback()))
+    }
+}

@@ -11,6 +11,7 @@ use shoal_core::{
     plan::dispatcher::TableCanary,
     routing::routes::{ClosedStack, MovedPort},
 };
+use shoal_core::{routing::routes::ProxyProblem, store::format::sentences};
 
 same_variants!(RouteProtocol, v1::RouteProtocol, Http1, H2c, Https);
 same_variants!(PathMatch, v1::PathMatch, Prefix, Segments, Exact);
@@ -160,3 +161,24 @@ wire_struct!(FloatingSpec <=> v1::FloatingSpec {
     interface,
     hook,
 });
+
+/// Maximum number of a proxy's problems that the leader keeps, and of characters in each.
+const MAX_PROXY_PROBLEMS: usize = 16;
+const MAX_PROBLEM_CHARS: usize = 500;
+
+impl v1::ProxyReport {
+    /// Returns the first problems of the report.
+    pub fn problems(&self) -> Vec<ProxyProblem> {
+        let bounded = |text: &str| format!("{text:.MAX_PROBLEM_CHARS$}");
+        if self.unreachable.is_empty() {
+            return sentences::proxy_problems(&bounded(&self.problem));
+        }
+        let listed = self.unreachable.iter().take(MAX_PROXY_PROBLEMS);
+        listed
+            .map(|found| ProxyProblem {
+                description: bounded(&found.description),
+                unreachable_service: Some(bounded(&found.service)),
+            })
+            .collect()
+    }
+}

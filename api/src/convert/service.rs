@@ -61,7 +61,7 @@ wire_struct!(PreviousSpec <=> v1::PreviousSpec {
     rollback,
     docker_spec,
     publish_from,
-});
+} with InLabels for lifecycle);
 
 wire_struct!(VolumeNode <=> v1::VolumeNode {
     node,
@@ -87,7 +87,7 @@ wire_struct!(ServiceSpec <=> v1::ServiceSpec {
     docker_spec,
     routing with OmitDefault,
     automation with OmitDefault,
-});
+} with InLabels for lifecycle);
 
 wire_struct!(Dependency <=> v1::Dependency {
     service,
@@ -140,7 +140,8 @@ wire_struct!(UpdateStatus <=> v1::UpdateStatus {
     canary,
     moved_routes,
     rollback_origin with UnknownIsNone,
-});
+    blocked,
+} with InSentences);
 
 wire_struct!(PublishedPort <=> v1::PublishedPort {
     target,

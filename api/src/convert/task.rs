@@ -53,7 +53,7 @@ same_variants!(
     NetworkNotReady,
     Stopping,
 );
-same_variants!(WaitCause, v1::WaitCause, NodeLost, ScaledToZero);
+same_variants!(WaitCause, v1::WaitCause, NodeLost, ScaledToZero, Replaced);
 same_variants!(
     TaskReason,
     v1::TaskReason,
@@ -115,7 +115,8 @@ wire_struct!(Wait <=> v1::Wait {
     since,
     detail,
     cause with UnknownIsNone,
-});
+    blocker,
+} with InSentences);
 
 wire_message!(Slot <=> v1::Slot);
 

@@ -96,6 +96,7 @@ pub(crate) async fn run(client: &Client, command: AlertCommand) -> Result<()> {
                     spec,
                     notified,
                     error,
+                    is_partly_delivered: _,
                 } = receiver.try_into()?;
                 listing.push(vec![
                     name.into(),

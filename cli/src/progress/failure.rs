@@ -9,7 +9,7 @@ use super::{
     task::{describe, is_done, wait_text},
 };
 use shoal_core::{
-    model::{DesiredState, REMOVE_AT_END, Slot, Task, TaskId, TaskReason, TaskState, UpdateState, WaitOwner},
+    model::{DesiredState, Slot, Task, TaskId, TaskReason, TaskState, UpdateState, WaitOwner},
     plan::restart,
 };
 use std::{
@@ -132,7 +132,7 @@ impl ServiceProgress {
     /// Returns whether the service was removed, other than by its own `--rm`.
     fn was_removed(&self) -> bool {
         let service = self.service.as_ref().or(self.earlier.as_ref());
-        self.removed && !service.is_some_and(|service| service.spec.labels.contains_key(REMOVE_AT_END))
+        self.removed && !service.is_some_and(|service| service.spec.lifecycle.is_removed_at_end)
     }
 
     /// Records the task if it is a failed task of the current revision. Returns a message, unless its slot
@@ -187,7 +187,7 @@ impl ServiceProgress {
     /// Returns the problem that blocks the service, if only a user can fix it.
     pub(super) fn blocked_reason(&self) -> Option<String> {
         let update = self.service.as_ref().and_then(|service| service.update.as_ref());
-        if let Some(reason) = update.and_then(|update| update.blocked()) {
+        if let Some(reason) = update.and_then(|update| update.blocked.as_deref()) {
             return Some(format!("the update of {} cannot finish: {reason}", self.name()));
         }
         self.newest_tasks().values().find_map(|task| {

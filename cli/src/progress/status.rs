@@ -201,7 +201,7 @@ impl ServiceProgress {
 /// Returns what the update as a whole is waiting for.
 fn update_wait(service: &Service) -> Option<WaitGroup> {
     let update = service.update.as_ref()?;
-    let reason = match update.blocked() {
+    let reason = match &update.blocked {
         Some(reason) => format!("the update cannot finish: {reason}"),
         None if service.awaits_dependencies && update.state == UpdateState::Updating => {
             "the update waits for the service's dependencies".to_owned()
@@ -211,6 +211,6 @@ fn update_wait(service: &Service) -> Option<WaitGroup> {
     Some(WaitGroup {
         subject: service.spec.name.clone(),
         reason,
-        needs_user: update.blocked().is_some(),
+        needs_user: update.blocked.is_some(),
     })
 }

@@ -29,6 +29,7 @@ fn wait(code: WaitCode, detail: &str) -> Option<Wait> {
         since: Timestamp::ZERO,
         detail: detail.to_owned(),
         cause: None,
+        blocker: None,
     })
 }
 
@@ -225,6 +226,7 @@ fn blocked_update_fails() {
         canary: None,
         moved_routes: Vec::new(),
         rollback_origin: None,
+        blocked: None,
     };
     update.set_blocked(Some("node n3 is paused"));
     world.service.update = Some(update);
@@ -343,6 +345,7 @@ fn update_counts_only_new_tasks_and_waits_for_completion() {
         canary: None,
         moved_routes: Vec::new(),
         rollback_origin: None,
+        blocked: None,
     };
     world.service.update = Some(update.clone());
     world.send_service();
@@ -520,6 +523,7 @@ fn automatic_rollback_fails_and_manual_rollback_converges() {
             canary: None,
             moved_routes: Vec::new(),
             rollback_origin: None,
+            blocked: None,
         };
         world.service.update = Some(update.clone());
         let message = previous.is_none().then(|| "web: web.1 failed".to_owned());

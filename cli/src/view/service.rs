@@ -51,7 +51,7 @@ pub(crate) fn listing(summaries: &[Summary], no_trunc: bool) -> Listing {
             replicas(summary).into(),
             spec.task.container.image.as_str().into(),
             format_ports(ports(&summary.service)).into(),
-            format_labels(&spec.labels).into(),
+            format_labels(&spec.shown_labels()).into(),
             summary.stack.as_str().into(),
         ]);
     }
@@ -112,7 +112,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     let mut lines = vec![("ID", service.id.to_string()), ("Name", spec.name.clone())];
     let mut add = |name, value: String| lines.push((name, value));
     add("Stack", summary.stack.clone());
-    add("Labels", format_labels(&spec.labels));
+    add("Labels", format_labels(&spec.shown_labels()));
     add("Mode", mode_name(&spec.mode).to_owned());
     add("Running", replicas(summary));
     if let Some(update) = &service.update {

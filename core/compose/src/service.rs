@@ -242,6 +242,7 @@ fn finish(
         docker_spec: String::new(),
         routing: draft.routing,
         automation: draft.automation,
+        lifecycle: Default::default(),
     })
 }
 

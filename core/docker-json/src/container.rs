@@ -24,13 +24,14 @@ use shoal_core::model::{
     BlockIo, CdiDevices, CgroupSettings, ContainerSpec, Hook, IpcMode, Labels, Limits, LogSpec, NetworkMode,
     PayloadKey, PayloadKind, Sandbox, UserNamespace,
 };
+use shoal_core::store::format::labels::Labelled as _;
 
 /// Writes a container spec. `keys` holds the resolved secrets and configs in the spec's order, or is empty if
 /// they are not known.
 pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dialect) -> Value {
     #[rustfmt::skip]
     let ContainerSpec {
-        image, image_digest, labels, command, args, hostname, env, workdir, user, groups, init, tty, stdin_open,
+        image, image_digest, command, args, hostname, env, workdir, user, groups, init, tty, stdin_open,
         read_only, mounts, stop_signal, stop_grace, health, extra_hosts, dns, payloads, sysctls, cap_add, cap_drop,
         ulimits, oom_score_adj,
         // Docker's services lack these.
@@ -38,16 +39,18 @@ pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dia
         ipc_service, cpuset, cpu_shares, oom_kill_disable, annotations, post_start, pre_stop, block_io, user_namespace,
         // Set only through Docker's API for standalone containers, which reports them itself.
         cgroup: _, sandbox: _, unset_env: _, console_size: _, literal: _,
+        // Written together, as the shown labels.
+        labels: _, lifecycle: _,
         // Written by `service::routing`.
         probe: _,
         // Written by `privileges::write`.
         no_new_privileges: _, seccomp_unconfined: _, seccomp_profile: _, apparmor: _, system_paths_unconfined: _,
         // Written by `template::write`.
         limits: _, memory_swap: _, memory_swappiness: _, log: _, network: _, network_service: _,
-    } = container;
+} = container;
     let common = omit_empty(json!({
         "Image": image::write(image, image_digest.as_deref(), dialect),
-        "Labels": labels,
+        "Labels": container.shown_labels(),
         "Command": command,
         "Args": args,
         "Hostname": hostname,
@@ -171,7 +174,9 @@ pub(crate) fn read(mut fields: Fields) -> Result<ContainerSpec, ReadError> {
         memory_swappiness: None,
         log: LogSpec::default(),
         network: NetworkMode::Networks,
+        lifecycle: Default::default(),
     };
+    container.decode_labels();
     privileges::read(fields.object("Privileges")?, &mut container)?;
     fields.finish()?;
     Ok(container)

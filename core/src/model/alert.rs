@@ -11,6 +11,9 @@ pub struct AlertReceiver {
     pub notified: BTreeSet<String>,
     /// Why the latest delivery failed; empty if it succeeded.
     pub error: String,
+    /// Whether that delivery reached some recipients, so that it must not be repeated.
+    #[serde(default)]
+    pub is_partly_delivered: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,10 +9,6 @@ use super::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
-/// Label of an implicit cluster: the single-node cluster that stores the containers of a node which, to
-/// Docker's clients, is in no swarm.
-pub const IMPLICIT_LABEL: &str = "shoal.alone";
-
 /// The limit on a task's processes and threads in a new cluster. Podman's 2048 is too few for large JVMs and databases, and
 /// systemd gives a unit 4915 if the kernel has the traditional 32768 process IDs. One task gets a quarter of those.
 pub const DEFAULT_PIDS_LIMIT: u64 = 8192;
@@ -69,6 +65,10 @@ pub struct ClusterSpec {
     /// Whether the services of operators' stacks get private user namespaces.
     #[serde(default)]
     pub operator_userns: bool,
+    /// Whether this is the single-node cluster that stores the containers of a node which, to Docker's clients, is in no
+    /// swarm.
+    #[serde(default)]
+    pub is_implicit: bool,
 }
 
 impl ClusterSpec {
@@ -84,13 +84,9 @@ impl ClusterSpec {
     /// Returns the settings of a new implicit cluster.
     pub fn implicit() -> Self {
         Self {
-            labels: [(IMPLICIT_LABEL.to_owned(), String::new())].into(),
+            is_implicit: true,
             ..Self::initial()
         }
-    }
-
-    pub fn is_implicit(&self) -> bool {
-        self.labels.contains_key(IMPLICIT_LABEL)
     }
 }
 
@@ -123,6 +119,7 @@ impl Default for ClusterSpec {
             dashboard_host: String::new(),
             default_pids_limit: None,
             operator_userns: false,
+            is_implicit: false,
         }
     }
 }

@@ -53,7 +53,8 @@ impl NodeCondition {
         NodeProblem {
             what: what.to_owned(),
             remedy,
-            kind: None,
+            condition: Some(self),
+            ..NodeProblem::default()
         }
     }
 }

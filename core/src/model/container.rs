@@ -15,9 +15,6 @@ use std::{
     time::Duration,
 };
 
-/// Label of a container whose process starts only after a client has attached, as with `docker run`.
-pub const AWAITS_CLIENT: &str = "shoal.awaits-client";
-
 /// Docker's default options of a tmpfs. Of two opposing options, the later one wins.
 const TMPFS_DEFAULTS: &str = "noexec,nosuid,nodev,";
 
@@ -130,6 +127,7 @@ pub struct ContainerSpec {
     pub probe: Option<NetworkProbe>,
     /// Unset means the host's. The managers have already applied the cluster's default to a stored spec.
     pub user_namespace: Option<UserNamespace>,
+    pub lifecycle: super::ContainerLifecycle,
 }
 
 impl ContainerSpec {

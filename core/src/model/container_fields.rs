@@ -43,6 +43,7 @@ pub(crate) fn changed_keys(old: &ContainerSpec, new: &ContainerSpec) -> Vec<&'st
         user => ["user"],
         groups => ["group_add"],
         labels => ["container labels"],
+        lifecycle => ["container labels"],
         ulimits => ["ulimits"],
         sysctls => ["sysctls"],
         cap_add => ["cap_add"],

@@ -6,13 +6,10 @@
 use super::{ContainerSpec, ServiceId, Slot, anonymous_volume, container_id};
 use sha2::{Digest, Sha256};
 
-/// The container label that turns this behaviour on. Another value gives the replicas new anonymous volumes.
-pub const KEEPS_FILES: &str = "shoal.keeps-files";
-
 impl ContainerSpec {
-    /// Returns whether the container has the label [`KEEPS_FILES`].
+    /// Returns whether the container keeps its files.
     pub fn keeps_files(&self) -> bool {
-        self.labels.contains_key(KEEPS_FILES)
+        self.lifecycle.kept_files.is_some()
     }
 }
 
@@ -24,7 +21,7 @@ pub fn layer(service: &ServiceId, slot: &Slot, revision: u64) -> String {
 
 /// Returns the name of a replica's anonymous volume at `target`, or `None` if the container does not keep its files.
 pub fn volume(service: &ServiceId, slot: &Slot, container: &ContainerSpec, target: &str) -> Option<String> {
-    let generation = container.labels.get(KEEPS_FILES)?;
+    let generation = container.lifecycle.kept_files.as_ref()?;
     let owner = container_id::kept_volumes_id(service, hash(&format!("{} {generation}", slot_name(slot))));
     let index = usize::try_from(hash(target.trim_end_matches('/'))).ok()?;
     Some(anonymous_volume(&owner, index))
@@ -53,13 +50,11 @@ mod tests {
 
     /// Data is found by these names after an upgrade, so the derivation must never change.
     #[test]
-    fn a_volume_depends_on_its_replica_its_path_and_the_label() {
+    fn a_volume_depends_on_its_replica_its_path_and_its_generation() {
         let service: ServiceId = "6a9uve0123456789abcdefxyz".parse().unwrap();
         let name = |number, generation: &str, target| {
-            let container = ContainerSpec {
-                labels: [(KEEPS_FILES.to_owned(), generation.to_owned())].into(),
-                ..ContainerSpec::default()
-            };
+            let mut container = ContainerSpec::default();
+            container.lifecycle.kept_files = Some(generation.to_owned());
             volume(&service, &Slot::Replica(number), &container, target).unwrap()
         };
         let first = name(1, "1", "/data");

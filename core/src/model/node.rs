@@ -166,9 +166,12 @@ pub struct NodeDescription {
     /// While the disk is full, the service that has written much of it.
     #[serde(default)]
     pub filling_service: Option<super::ServiceId>,
-    /// Absent if the node's release has no user namespaces.
+    /// Absent until the node has reported it.
     #[serde(default)]
     pub user_namespaces: Option<super::UserNamespaceSupport>,
+    /// While an upgrade is pending, since when the node has run this release. The leader sets it.
+    #[serde(default)]
+    pub upgraded_at: Option<Timestamp>,
 }
 
 /// A fault on the data path from one node to another.
@@ -215,6 +218,18 @@ pub struct NodeProblem {
     pub remedy: String,
     #[serde(default)]
     pub kind: Option<NodeProblemKind>,
+    /// The condition that this problem describes.
+    #[serde(default)]
+    pub condition: Option<NodeCondition>,
+    /// The port that the node cannot bind. Only its address, number and protocol are set.
+    #[serde(default)]
+    pub port: Option<super::PublishedPort>,
+    /// The address of the node whose path has the problem.
+    #[serde(default)]
+    pub peer: Option<IpAddr>,
+    /// Whether the failure of that node would explain the problem too.
+    #[serde(default)]
+    pub peer_may_be_dead: bool,
 }
 
 /// The problems of a node that are treated differently from the others.
@@ -244,12 +259,33 @@ impl NodeProblemKind {
 impl NodeProblem {
     /// Creates the problem of a published port that the node cannot bind. `reason` starts with the port, as in
     /// `8080/tcp` or `127.0.0.1:8080/tcp`.
-    pub fn unpublished_port(reason: &str) -> Self {
+    pub fn unpublished_port(
+        address: Option<IpAddr>,
+        number: u16,
+        protocol: super::Protocol,
+        reason: &str,
+    ) -> Self {
         Self {
             what: format!("{UNPUBLISHED_PORT}{reason}"),
             remedy: "stop the program that holds the port, or publish another port".to_owned(),
             kind: Some(NodeProblemKind::UnpublishedPort),
+            port: Some(super::PublishedPort {
+                target: 0,
+                published: number,
+                published_last: 0,
+                protocol,
+                mode: super::PortMode::Ingress,
+                host_ip: address,
+            }),
+            ..Self::default()
         }
+    }
+
+    /// Returns why the node cannot bind `port`, if that is the problem.
+    pub fn about_port(&self, port: &super::PublishedPort) -> Option<&str> {
+        let key = |port: &super::PublishedPort| (port.host_ip, port.published, port.protocol);
+        let is_about = self.port.as_ref().map(key) == Some(key(port));
+        is_about.then(|| self.what.trim_start_matches(UNPUBLISHED_PORT))
     }
 }
 
@@ -271,6 +307,9 @@ pub struct NodeStatus {
     /// Whether a lasting condition keeps tasks away from the node. See `node_health`.
     #[serde(default)]
     pub avoided: bool,
+    /// Whether its eviction is postponed, because the managers have moved to new addresses.
+    #[serde(default)]
+    pub awaits_managers: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -1,10 +1,9 @@
-//! The texts from which reasons are recovered if a node or the cluster's entry format stores no typed one.
+//! The texts that accompany typed reasons.
 //!
-//! Releases before entry format 19 match these texts, so every release still writes them, and none may change. No other
-//! module may decide anything by a message.
+//! The previous release matches some of them, and so do `store::format::sentences` and the migration of stored data. They
+//! therefore must not change. No other module may decide anything by a message.
 
-use super::{NodeProblem, NodeProblemKind, PublishedPort, UpdateStatus};
-use std::net::SocketAddr;
+use super::NodeProblemKind;
 
 /// The prefix of the error of a task that failed its health check, and the message of such a standalone container.
 pub const UNHEALTHY: &str = "unhealthy";
@@ -40,10 +39,20 @@ pub const NODE_DISK_BROKEN: &str = "its node cannot write to its disk";
 pub(crate) const SCALED_TO_ZERO: &str = "; that service is scaled to zero";
 
 /// The prefix of a node's problem with a published port.
-pub(super) const UNPUBLISHED_PORT: &str = "a port is not published on this node: ";
+pub const UNPUBLISHED_PORT: &str = "a port is not published on this node: ";
 
-/// The part of a node's report about a blocked path that admits that the peer may be dead.
-pub(crate) const PEER_MAY_BE_DEAD: &str = "unless it has just failed";
+/// The wait detail of a task that its service's update has stopped.
+pub(crate) const REPLACED: &str = "replaced by the update";
+
+/// The status message of a node whose eviction is postponed.
+pub(crate) const MANAGERS_MOVED: &str =
+    "silent since the managers moved: run `shoal cluster join MANAGER_ADDRESS` on this node";
+
+/// The prefix of the error of a mail that some recipients have received.
+pub const PARTLY_DELIVERED: &str = "the mail server has refused";
+
+/// The prefix of the refusal of a machine that has the identity of a running node.
+pub const CLONED: &str = "this machine is a clone";
 
 /// The cgroup controllers that limits need, each with the kind and the text of a node's report that it is missing.
 pub const MISSING_CONTROLLERS: [(&str, NodeProblemKind, &str); 3] = [
@@ -65,7 +74,7 @@ pub const MISSING_CONTROLLERS: [(&str, NodeProblemKind, &str); 3] = [
 ];
 
 /// Separates the message of an update from the reason why it cannot finish.
-const BLOCKED_SEPARATOR: &str = "; cannot finish: ";
+pub(crate) const BLOCKED_SEPARATOR: &str = "; cannot finish: ";
 
 /// Returns a proxy's report that a task of the service refuses connections.
 pub fn describe_unreachable(service: &str, port: u16) -> String {
@@ -75,43 +84,4 @@ pub fn describe_unreachable(service: &str, port: u16) -> String {
 /// Replaces [`describe_unreachable`] if the proxy's node has no path to the task's node.
 pub(crate) fn describe_cut_off(service: &str) -> String {
     format!("a task of {service} is on a node that does not answer this one: see `shoal node ls`")
-}
-
-/// Returns the service that a report of [`describe_unreachable`] or [`describe_cut_off`] names.
-pub(crate) fn unreachable_service(report: &str) -> Option<&str> {
-    report.strip_prefix("a task of ")?.split(' ').next()
-}
-
-impl NodeProblem {
-    /// Returns why the node cannot bind `port`, if that is the problem.
-    pub fn about_port(&self, port: &PublishedPort) -> Option<&str> {
-        let number = port.published;
-        let address = port.host_ip.map_or_else(
-            || number.to_string(),
-            |ip| SocketAddr::new(ip, number).to_string(),
-        );
-        let reason = self.what.strip_prefix(UNPUBLISHED_PORT)?;
-        reason
-            .starts_with(&format!("{address}/{}", port.protocol.name()))
-            .then_some(reason)
-    }
-}
-
-impl UpdateStatus {
-    /// Returns why the update cannot finish without user action, if it is blocked.
-    pub fn blocked(&self) -> Option<&str> {
-        self.message
-            .split_once(BLOCKED_SEPARATOR)
-            .map(|(_, reason)| reason)
-    }
-
-    /// Records in the message why the update cannot finish, or removes that part.
-    pub fn set_blocked(&mut self, reason: Option<&str>) {
-        if let Some(at) = self.message.find(BLOCKED_SEPARATOR) {
-            self.message.truncate(at);
-        }
-        if let Some(reason) = reason {
-            self.message.extend([BLOCKED_SEPARATOR, reason]);
-        }
-    }
 }

@@ -6,8 +6,8 @@
 use super::{
     AutomationSpec, AutomationStatus, CanaryStatus, Completion, ContainerSpec, EndpointMode, HttpRoute,
     Labels, Meta, NetworkUse, NodeId, Outcome, PayloadKey, Platform, PortSource, ResolvedNetworkUse,
-    Resources, RollbackOrigin, RoutingSpec, ServiceEndpoint, ServiceId, StackId, StandaloneSpec, Timestamp,
-    WallTime,
+    Resources, RollbackOrigin, RoutingSpec, ServiceEndpoint, ServiceId, ServiceLifecycle, StackId,
+    StandaloneSpec, Timestamp, WallTime, reason_texts::BLOCKED_SEPARATOR,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -15,19 +15,6 @@ use std::{
     net::IpAddr,
     time::Duration,
 };
-
-/// Label that removes a service when its task has finished, like `docker run --rm`. It applies only to a
-/// service with one task that is never restarted.
-pub const REMOVE_AT_END: &str = "shoal.remove-at-end";
-
-/// Marks the job of a `service run`, and names its service.
-pub const RUN_OF: &str = "shoal.run-of";
-
-/// Marks a service that a user has stopped, with the number of replicas that a start restores. It has none until then.
-pub const STOPPED_REPLICAS: &str = "shoal.stopped-replicas";
-
-/// Marks a service without `restart` that `up` has given the condition `on-failure`, so that every deploy keeps it.
-pub const FINISHES: &str = "shoal.finishes";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
@@ -71,7 +58,7 @@ impl Service {
 
     /// Returns whether a user has stopped the service, so that it gets no tasks.
     pub fn is_stopped(&self) -> bool {
-        self.spec.labels.contains_key(STOPPED_REPLICAS)
+        self.spec.lifecycle.stopped_replicas.is_some()
     }
 
     /// Returns who began the rollback by which the service has reached its revision, if there was one.
@@ -93,6 +80,8 @@ pub struct PreviousSpec {
     pub docker_spec: String,
     #[serde(default)]
     pub publish_from: Vec<PortSource>,
+    #[serde(default)]
+    pub lifecycle: ServiceLifecycle,
 }
 
 impl PreviousSpec {
@@ -109,6 +98,7 @@ impl PreviousSpec {
             rollback: spec.rollback,
             docker_spec: spec.docker_spec.clone(),
             publish_from: spec.routing.publish_from.clone(),
+            lifecycle: spec.lifecycle.clone(),
         }
     }
 
@@ -136,6 +126,7 @@ impl PreviousSpec {
                 ..current.routing.clone()
             },
             automation: current.automation.clone(),
+            lifecycle: self.lifecycle.clone(),
         }
     }
 }
@@ -180,6 +171,8 @@ pub struct ServiceSpec {
     pub routing: RoutingSpec,
     #[serde(default)]
     pub automation: AutomationSpec,
+    #[serde(default)]
+    pub lifecycle: ServiceLifecycle,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -394,6 +387,30 @@ pub struct UpdateStatus {
     /// Set for a rollback.
     #[serde(default)]
     pub rollback_origin: Option<RollbackOrigin>,
+    /// Why the update cannot finish without a user's action, if it cannot. The message ends with it.
+    #[serde(default)]
+    pub blocked: Option<String>,
+}
+
+impl UpdateStatus {
+    /// Replaces the message. The update then counts as not blocked.
+    pub fn set_message(&mut self, message: impl Into<String>) {
+        self.message = message.into();
+        self.blocked = None;
+    }
+
+    /// Records why the update cannot finish, or that it can.
+    pub fn set_blocked(&mut self, reason: Option<&str>) {
+        if let Some(old) = self.blocked.take()
+            && let Some(message) = self.message.strip_suffix(&format!("{BLOCKED_SEPARATOR}{old}"))
+        {
+            self.message.truncate(message.len());
+        }
+        if let Some(reason) = reason {
+            self.message.extend([BLOCKED_SEPARATOR, reason]);
+            self.blocked = Some(reason.to_owned());
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -4,7 +4,7 @@
 //! `service ps` and `service why` show them, and the simulator verifies that each is reachable. Add a variant
 //! for each new reason; do not use free text.
 
-use super::Timestamp;
+use super::{TaskId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,15 +16,20 @@ pub struct Wait {
     /// Set if a decision depends on more than the code.
     #[serde(default)]
     pub cause: Option<WaitCause>,
+    /// The task on the same node that still writes to the data of this one.
+    #[serde(default)]
+    pub blocker: Option<TaskId>,
 }
 
-/// A circumstance that keeps a wait from ending by itself.
+/// The circumstance of a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WaitCause {
     /// The task's node is down, or cannot write to its disk.
     NodeLost,
     /// The service whose namespaces the task shares has no replicas.
     ScaledToZero,
+    /// The task stops because its service's update replaces it.
+    Replaced,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -114,7 +114,7 @@ pub(crate) fn with_status(service: &Service, status: CanaryStatus) -> Service {
             (false, Some(_)) => "the canaries are healthy and wait for their promotion",
             (false, None) => "waiting for the canaries to become healthy",
         };
-        message.clone_into(&mut update.message);
+        update.set_message(message);
         update.canary = Some(status);
     }
     next

@@ -355,7 +355,7 @@ impl Planner {
         }
     }
 
-    /// Removes a service with the `REMOVE_AT_END` label. Waits until a later Raft entry than the one with its
+    /// Removes a service with `--rm`. Waits until a later Raft entry than the one with its
     /// task's final status, because watchers would otherwise see only the deletions and miss that status.
     fn remove_ended(&mut self, draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
         let ends = draft

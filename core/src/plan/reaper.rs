@@ -6,8 +6,8 @@
 
 use crate::{
     model::{
-        DesiredState, Mode, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, RevisionKey, Service,
-        ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
+        DesiredState, Mode, NetworkId, PayloadKey, RestartCondition, RevisionKey, Service, ServiceId, Slot,
+        Task, TaskState, Timestamp, WaitCode,
         reason_texts::{NODE_DISK_BROKEN, NODE_DOWN},
     },
     plan::{
@@ -78,10 +78,10 @@ pub(crate) fn remove_slot(draft: &mut Draft<'_>, service: &ServiceId, slot: &Slo
     retry_at
 }
 
-/// Returns whether a service with the `REMOVE_AT_END` label (`--rm`) should be removed now: its only task has
+/// Returns whether a service with `--rm` should be removed now: its only task has
 /// finished and will not be restarted.
 pub(crate) fn should_auto_remove(view: &StoreView, service: &Service) -> bool {
-    let requested = service.spec.labels.contains_key(REMOVE_AT_END) && service.stack.is_none();
+    let requested = service.spec.lifecycle.is_removed_at_end && service.stack.is_none();
     let is_one = service.spec.mode == Mode::Replicated { replicas: 1 } || service.spec.own.is_some();
     let alone = is_one && service.spec.task.restart.condition == RestartCondition::None;
     // A container that was started again has a new run ahead of it, although its earlier tasks have finished.

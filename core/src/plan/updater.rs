@@ -20,12 +20,16 @@ use crate::{
         orchestrator::{
             sharing,
             slot::{current_task, has_failed, is_desired, is_updating},
-            tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop},
+            tasks::{InheritedState, create, has_unschedulable_node, slot_tasks},
         },
         outcome, rollback,
     },
     request::second_writers,
     store::StoreView,
+};
+use crate::{
+    model::{WaitCause, reason_texts::REPLACED},
+    plan::orchestrator::tasks::stop_with_cause,
 };
 
 /// How often an update checks the sidecars that it waits for. Their changes do not wake it.
@@ -164,7 +168,13 @@ fn replace(draft: &mut Draft<'_>, service: &Service, slot: &Slot, order: UpdateO
         && serving.is_some_and(|live| has_unschedulable_node(draft.view(), live));
     let stays = awaits_node || (order == UpdateOrder::StartFirst && serving.is_some());
     if let Some(live) = live.filter(|_| !stays) {
-        stop(draft, live, DesiredState::Shutdown, "replaced by the update");
+        stop_with_cause(
+            draft,
+            live,
+            DesiredState::Shutdown,
+            REPLACED,
+            Some(WaitCause::Replaced),
+        );
     }
     if has_successor {
         create(draft, service, slot, InheritedState::default());
@@ -243,6 +253,7 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
         canary: None,
         moved_routes: Vec::new(),
         rollback_origin: Some(RollbackOrigin::Updater),
+        blocked: None,
     };
     let mut next = rollback::restore(&mut draft.allocation(), service, status)
         .map_err(|rejection| rejection.to_string())?;
@@ -290,7 +301,7 @@ fn finish(draft: &mut Draft<'_>, service: &Service, state: UpdateState, message:
     let wall = draft.wall;
     if let Some(update) = &mut next.update {
         update.state = state;
-        update.message = message;
+        update.set_message(message);
         update.monitor_until = None;
         let done = matches!(state, UpdateState::Completed | UpdateState::RolledBack);
         update.finished_at = done.then_some(wall);

@@ -2,9 +2,8 @@
 //! then, it can go back to the previous release.
 //!
 //! The move, called finalisation, happens on request, or once every node has run this release for a week. The week is
-//! measured in cluster time, so a wrong clock cannot end it. The old format has no field for its start, so the leader
-//! adds an engine label to each upgraded node's description. A node that goes back replaces that description, and
-//! with it the label.
+//! measured in cluster time, so a wrong clock cannot end it. The leader records its start in each upgraded node's
+//! description, which a node that goes back replaces.
 
 use crate::{
     model::{Node, NodeDescription, NodeState, Timestamp},
@@ -18,9 +17,6 @@ use std::time::Duration;
 
 /// How long all nodes must have run this release before the upgrade is finalised without a request.
 pub const FINALIZE_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// The engine label with the cluster time, in nanoseconds, since which a node has run this release.
-const SINCE_LABEL: &str = "shoal.upgraded-at";
 
 /// Maximum number of nodes that a message names.
 const MAX_LISTED: usize = 5;
@@ -153,17 +149,8 @@ pub(crate) fn stamp(
     reported: &mut NodeDescription,
     now: Timestamp,
 ) {
-    remove_stamp(reported);
-    if view.version() == PREVIOUS_RELEASE && reported.model_version >= ENTRY_VERSION {
-        let since = stored.and_then(upgraded_at).unwrap_or(now);
-        reported
-            .engine_labels
-            .insert(SINCE_LABEL.to_owned(), since.0.to_string());
-    }
-}
-
-pub(crate) fn remove_stamp(description: &mut NodeDescription) {
-    description.engine_labels.remove(SINCE_LABEL);
+    let is_upgraded = view.version() == PREVIOUS_RELEASE && reported.model_version >= ENTRY_VERSION;
+    reported.upgraded_at = is_upgraded.then(|| stored.and_then(upgraded_at).unwrap_or(now));
 }
 
 /// Returns whether an upgraded node's week has not begun, because a leader of the last release stored its report.
@@ -186,7 +173,9 @@ fn deadlines(view: &StoreView) -> impl Iterator<Item = Option<Timestamp>> {
 }
 
 fn upgraded_at(description: &NodeDescription) -> Option<Timestamp> {
-    let label = description.engine_labels.get(SINCE_LABEL)?;
-    let since = label.parse().ok().map(Timestamp);
-    since.filter(|_| description.model_version >= ENTRY_VERSION)
+    if description.model_version >= ENTRY_VERSION {
+        description.upgraded_at
+    } else {
+        None
+    }
 }

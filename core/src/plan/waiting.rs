@@ -17,6 +17,7 @@ pub fn wait(task: &Task, code: WaitCode, detail: impl Into<String>, now: Timesta
         since,
         detail: detail.into(),
         cause: None,
+        blocker: None,
     }
 }
 
@@ -42,7 +43,10 @@ pub fn after_report(task: &Task, reported: Option<&Wait>, now: Timestamp) -> Opt
         return current.or_else(|| Some(wait(task, WaitCode::Stopping, "", now)));
     }
     if let Some(reported) = reported {
-        return Some(wait(task, reported.code, reported.detail.clone(), now));
+        return Some(Wait {
+            blocker: reported.blocker.clone(),
+            ..wait(task, reported.code, reported.detail.clone(), now)
+        });
     }
     match task.status.state {
         TaskState::New | TaskState::Pending => task.wait.clone(),

@@ -169,6 +169,7 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         depends_on,
         own: _,
         docker_spec: _,
+        lifecycle,
         routing: RoutingSpec {
             routes: _,
             canary,
@@ -210,7 +211,7 @@ fn changed_sections(old: &ServiceSpec, new: &ServiceSpec) -> impl Iterator<Item 
         (*publish_from != new.routing.publish_from, "publish_from"),
         (networks_differ, "networks"),
         (*endpoint_mode != new.endpoint_mode, "endpoint mode"),
-        (*labels != new.labels, "labels"),
+        (*labels != new.labels || *lifecycle != new.lifecycle, "labels"),
         (resources_differ, "resources"),
         (*placement != new.task.placement, "placement"),
         (*restart != new.task.restart, "restart policy"),

@@ -17,6 +17,7 @@ pub use quotas::of_quota;
 pub use redaction::redact;
 pub use services::of_service;
 
+use crate::routing::routes::ProxyProblem;
 use crate::{
     model::{
         HostCertificate, Node, NodeId, ServiceId, Stack, Timestamp, UserRights, WallTime,
@@ -65,8 +66,8 @@ pub struct Observations<'a> {
     pub wall: WallTime,
     /// The certificates of the routes, by host.
     pub certificates: BTreeMap<&'a str, HostCertificate>,
-    /// The problem that each node's proxy reports.
-    pub proxies: BTreeMap<NodeId, String>,
+    /// The problems that each node's proxy reports.
+    pub proxies: BTreeMap<NodeId, Vec<ProxyProblem>>,
     /// The Raft ids of the managers that do not respond.
     pub silent_managers: BTreeSet<u64>,
     pub conditions: ReportedConditions,
@@ -131,23 +132,22 @@ fn of_maintenance(stack: &Stack, now: WallTime) -> Option<Problem> {
     })
 }
 
-/// Returns the parts of a proxy's report. A proxy cannot tell a blocked path from a task that does not listen, but its node can.
-pub fn of_proxy(view: &StoreView, node: &Node, report: &str) -> Vec<String> {
-    let is_cut_off = |name: &&str| {
-        view.service_by_name(name)
-            .is_some_and(|it| floating::is_cut_off(view, node, &it.id))
-    };
-    let parts = report.split("; ").filter(|part| !part.is_empty());
-    parts
-        .map(|part| {
-            let service = reason_texts::unreachable_service(part).filter(is_cut_off);
-            service.map_or_else(|| part.to_owned(), reason_texts::describe_cut_off)
-        })
-        .collect()
+/// Corrects a proxy's report. A proxy cannot tell a blocked path from a task that does not listen, but its node can.
+pub fn of_proxy(view: &StoreView, node: &Node, report: &[ProxyProblem]) -> Vec<ProxyProblem> {
+    let mut problems = report.to_vec();
+    for problem in &mut problems {
+        if let Some(name) = &problem.unreachable_service
+            && let Some(service) = view.service_by_name(name)
+            && floating::is_cut_off(view, node, &service.id)
+        {
+            problem.description = reason_texts::describe_cut_off(name);
+        }
+    }
+    problems
 }
 
 /// Returns the problems of the proxies, and of the services that they cannot reach.
-pub fn of_routes(view: &StoreView, proxies: &BTreeMap<NodeId, String>) -> Vec<Problem> {
+pub fn of_routes(view: &StoreView, proxies: &BTreeMap<NodeId, Vec<ProxyProblem>>) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |subject: Subject, cause: String| {
         problems.push(subject.has("route-failing", cause, "see `shoal route ls`"));
@@ -161,11 +161,15 @@ pub fn of_routes(view: &StoreView, proxies: &BTreeMap<NodeId, String>) -> Vec<Pr
     }
     let mut services = BTreeMap::new();
     for (node, report) in proxies.iter().filter_map(|(id, it)| Some((view.node(id)?, it))) {
-        for part in of_proxy(view, node, report) {
+        for ProxyProblem {
+            description,
+            unreachable_service,
+        } in of_proxy(view, node, report)
+        {
             let node = node.name();
-            match reason_texts::unreachable_service(&part) {
-                Some(name) => drop(services.insert(name.to_owned(), format!("node {node}: {part}"))),
-                None => add(Subject::Node(node.to_owned()), part),
+            match unreachable_service {
+                Some(name) => drop(services.insert(name, format!("node {node}: {description}"))),
+                None => add(Subject::Node(node.to_owned()), description),
             }
         }
     }

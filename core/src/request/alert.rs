@@ -25,6 +25,7 @@ pub enum AlertChange {
     Record {
         notified: BTreeSet<String>,
         error: String,
+        is_partly_delivered: bool,
     },
 }
 
@@ -64,11 +65,17 @@ pub(super) fn change(tx: &mut Transaction<'_>, name: &str, change: &AlertChange)
             spec,
             notified: BTreeSet::new(),
             error: String::new(),
+            is_partly_delivered: false,
         }),
         AlertChange::Remove => None,
-        AlertChange::Record { notified, error } => old.map(|old| AlertReceiver {
+        AlertChange::Record {
             notified,
             error,
+            is_partly_delivered,
+        } => old.map(|old| AlertReceiver {
+            notified,
+            error,
+            is_partly_delivered,
             ..old
         }),
     };

@@ -293,7 +293,7 @@ fn remove(tx: &mut Transaction<'_>, service: &Service, force: bool) -> PlanResul
 fn update(tx: &mut Transaction<'_>, service: &Service, update: &ContainerUpdate) -> PlanResult<bool> {
     let mut spec = service.spec.clone();
     if let Some((policy, unless_stopped)) = update.restart {
-        let removed_at_end = spec.labels.contains_key(crate::model::REMOVE_AT_END);
+        let removed_at_end = spec.lifecycle.is_removed_at_end;
         if removed_at_end && policy.condition != RestartCondition::None {
             let message = "a container with --rm cannot have a restart policy";
             return Err(Rejection::new(RejectionCode::Invalid, message).with_field("restart"));

@@ -6,6 +6,7 @@ use super::{
     service,
     transaction::{PlanResult, Transaction},
 };
+use crate::model::{Labels, ServiceLifecycle};
 use crate::{
     model::{Mode, Mount, MountSource, NodeId, RestartCondition, Service, ServiceSpec},
     request::rejection::{Rejection, RejectionCode},
@@ -13,9 +14,6 @@ use crate::{
     store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Marks a copy, and names its job.
-const LABEL: &str = "shoal.hook";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HookRun {
@@ -34,7 +32,11 @@ pub(super) fn run(tx: &mut Transaction<'_>, run: &HookRun) -> PlanResult<()> {
     service::check_name_free(&tx.view, &run.name)?;
     let mut spec = ServiceSpec {
         name: run.name.clone(),
-        labels: [(LABEL.to_owned(), run.job.clone())].into(),
+        labels: Labels::new(),
+        lifecycle: ServiceLifecycle {
+            hook_of: Some(run.job.clone()),
+            ..ServiceLifecycle::default()
+        },
         mode: Mode::ReplicatedJob {
             completions: 1,
             concurrent: 1,
@@ -69,7 +71,7 @@ pub(super) fn end(tx: &mut Transaction<'_>, name: &str) {
     if let Some(copy) = tx
         .base()
         .service_by_name(name)
-        .filter(|it| it.spec.labels.contains_key(LABEL))
+        .filter(|it| it.spec.lifecycle.hook_of.is_some())
     {
         service::delete(tx, copy);
     }

@@ -1,6 +1,6 @@
 //! Stops, starts and restarts the replicas of services, without a new revision.
 //!
-//! A stopped service has no replicas, and a label with their number. Its tasks stay as history, which keeps their logs and
+//! A stopped service has no replicas, and remembers their number. Its tasks stay as history, which keeps their logs and
 //! any [kept files](crate::model::kept_files). A task that is marked as dismissed leaves its slot vacant, so the planner
 //! fills the slot as soon as the service wants replicas.
 
@@ -13,8 +13,7 @@ use super::{
 };
 use crate::{
     model::{
-        DesiredState, Mode, Revision, RunState, STOPPED_REPLICAS, Service, ServiceSpec, Slot, StopOptions,
-        Task, WaitCode,
+        DesiredState, Mode, Revision, RunState, Service, ServiceSpec, Slot, StopOptions, Task, WaitCode,
     },
     plan::{
         orchestrator::{
@@ -100,8 +99,8 @@ pub(super) fn restart(tx: &mut Transaction<'_>, service: &Service, options: &Sto
 /// Returns the service's spec without the effects of a stop.
 pub(super) fn spec_when_started(service: &Service) -> ServiceSpec {
     let mut spec = service.spec.clone();
-    if let Some(count) = spec.labels.remove(STOPPED_REPLICAS) {
-        set_replicas(&mut spec, count.parse().unwrap_or(1));
+    if let Some(count) = spec.lifecycle.stopped_replicas.take() {
+        set_replicas(&mut spec, count);
     }
     spec
 }
@@ -119,7 +118,7 @@ pub(super) fn finish_scaling(tx: &mut Transaction<'_>) {
     });
     for mut service in Vec::from_iter(scaled.map(|service| Service::clone(service))) {
         remove_dismissed_surplus(tx, &service);
-        if service.spec.labels.remove(STOPPED_REPLICAS).is_some() {
+        if service.spec.lifecycle.stopped_replicas.take().is_some() {
             tx.put(service);
         }
     }
@@ -174,9 +173,7 @@ fn stop(tx: &mut Transaction<'_>, service: &Service, options: &StopOptions) -> P
     dismiss(tx, service, &slots, options);
     let mut next = service.clone();
     let count = service.spec.mode.replicas().unwrap_or_default();
-    next.spec
-        .labels
-        .insert(STOPPED_REPLICAS.to_owned(), count.to_string());
+    next.spec.lifecycle.stopped_replicas = Some(count);
     next.automation
         .job
         .end_run(RunState::Stopped, "its service was stopped", tx.wall);

@@ -9,7 +9,7 @@ use crate::{
         Node, Outcome, PayloadKey, Revision, RollbackOrigin, Service, Stack, Task, TaskReason, TaskSpec,
         TaskState, UpdateState, WaitCause, reason_texts,
     },
-    plan::{outcome, upgrade},
+    plan::outcome,
     store::{Change, StoreView, format::PREVIOUS_RELEASE, stack_history},
 };
 use std::collections::BTreeMap;
@@ -38,8 +38,12 @@ pub fn migrate(view: &StoreView, ctx: &mut RequestContext<'_>) -> Vec<Change> {
         // The week of an earlier upgrade must not count for this one.
         for node in view.nodes() {
             let mut next = Node::clone(node);
-            next.description.iter_mut().for_each(upgrade::remove_stamp);
-            if next != **node {
+            if next
+                .description
+                .as_mut()
+                .and_then(|description| description.upgraded_at.take())
+                .is_some()
+            {
                 tx.put(next);
             }
         }

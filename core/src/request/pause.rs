@@ -75,6 +75,7 @@ fn paused(service: &Service) -> Option<UpdateStatus> {
     Some(UpdateStatus {
         state,
         message: "paused by a user".to_owned(),
+        blocked: None,
         monitor_until: None,
         ..update.clone()
     })

@@ -16,6 +16,30 @@ pub struct Rejection {
     pub hint: Option<String>,
     /// Additional field errors in the same request.
     pub field_errors: Vec<FieldError>,
+    /// The objects that the message names, if a program needs them.
+    pub subjects: Box<[RejectionSubject]>,
+}
+
+/// An object that a rejection is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RejectionSubject {
+    /// The kind of a stored object, such as `service`, or one of the constants.
+    pub kind: String,
+    pub name: String,
+}
+
+impl RejectionSubject {
+    /// The kind of a published port, whose name is its number.
+    pub const PORT: &str = "port";
+    /// The kind of a machine that has the identity of a running node.
+    pub const CLONE: &str = "clone";
+
+    pub fn new(kind: &str, name: &str) -> Self {
+        Self {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+        }
+    }
 }
 
 /// A validation error in one field.
@@ -55,7 +79,27 @@ impl Rejection {
             message: message.into(),
             hint: None,
             field_errors: Vec::new(),
+            subjects: Box::default(),
         }
+    }
+
+    /// Creates the rejection of a reference to an object that does not exist.
+    pub fn not_found(kind: &str, reference: &str) -> Self {
+        Self::new(
+            RejectionCode::NotFound,
+            format!("there is no {kind} {reference:?}"),
+        )
+        .about(kind, reference)
+    }
+
+    #[must_use]
+    pub fn about(mut self, kind: &str, name: &str) -> Self {
+        self.subjects = self
+            .subjects
+            .into_iter()
+            .chain([RejectionSubject::new(kind, name)])
+            .collect();
+        self
     }
 
     #[must_use]

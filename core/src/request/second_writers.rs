@@ -8,9 +8,7 @@ use crate::{
         host_paths,
         volumes::{self, writers},
     },
-    model::{
-        DesiredState, MountSource, RUN_OF, RestartCondition, Service, ServiceSpec, Stack, StackId, StackSpec,
-    },
+    model::{DesiredState, MountSource, RestartCondition, Service, ServiceSpec, Stack, StackId, StackSpec},
     request::rejection::{Rejection, RejectionCode},
     review::data::is_system,
     store::{Change, Object, StoreView},
@@ -173,7 +171,7 @@ fn rejection(stack: &Stack, extra: &str, rival: &str, data: &Path) -> Rejection 
 fn writing<'a>(view: &'a StoreView, stack: &Stack) -> BTreeSet<DataUse<'a>> {
     let listed: BTreeSet<_> = stack.spec.services.values().map(|spec| &spec.name).collect();
     view.services_of_stack(&stack.id)
-        .filter(|service| !service.spec.labels.contains_key(RUN_OF))
+        .filter(|service| service.spec.lifecycle.run_of.is_none())
         .filter(|service| listed.contains(&service.spec.name) || is_active(view, service))
         .flat_map(|service| uses(&service.spec))
         .collect()

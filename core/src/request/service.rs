@@ -512,6 +512,7 @@ fn updating_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
         canary: None,
         moved_routes: Vec::new(),
         rollback_origin: None,
+        blocked: None,
     }
 }
 

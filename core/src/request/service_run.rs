@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     model::{
-        AWAITS_CLIENT, Addresses, HealthCheck, HealthTest, Labels, Mode, MountSource, RUN_OF,
-        RestartCondition, Service, ServiceSpec, Slot, StackSpec, templates,
+        Addresses, ContainerLifecycle, HealthCheck, HealthTest, Labels, Mode, MountSource, RestartCondition,
+        Service, ServiceLifecycle, ServiceSpec, Slot, StackSpec, templates,
     },
     request::rejection::{Rejection, RejectionCode},
     store::{StoreView, resolve},
@@ -106,7 +106,7 @@ pub(super) fn start(
 
 /// Returns whether this is a run that has not ended. A deploy leaves it alone.
 pub(super) fn is_active(view: &StoreView, job: &Service) -> bool {
-    job.spec.labels.contains_key(RUN_OF)
+    job.spec.lifecycle.run_of.is_some()
         && !view
             .tasks_of_service(&job.id)
             .any(|it| it.status.state.is_terminal())
@@ -189,11 +189,10 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
     });
     // Proxies find their backends by labels.
     container.labels = options.labels;
-    container.labels.extend(
-        options
-            .awaits_client
-            .then(|| (AWAITS_CLIENT.to_owned(), String::new())),
-    );
+    container.lifecycle = ContainerLifecycle {
+        kept_files: None,
+        awaits_client: options.awaits_client,
+    };
     container
         .payloads
         .retain(|used| used.variable().is_none_or(|name| !options.env.contains_key(name)));
@@ -212,7 +211,10 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
     (container.tty, container.stdin_open) = (options.tty, options.awaits_client);
     Ok(ServiceSpec {
         name,
-        labels: [(RUN_OF.to_owned(), origin.name.clone())].into(),
+        lifecycle: ServiceLifecycle {
+            run_of: Some(origin.name.clone()),
+            ..ServiceLifecycle::default()
+        },
         mode: Mode::ReplicatedJob {
             completions: 1,
             concurrent: 1,

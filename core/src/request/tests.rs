@@ -267,6 +267,7 @@ fn bootstrap_request() -> Request {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

@@ -10,7 +10,7 @@ mod split;
 
 pub(crate) use mounts::is_system;
 pub use mounts::is_system_folder;
-pub use policies::{UNKNOWN_VOLUME, of_driver, of_store, of_volume_policy};
+pub use policies::{of_driver, of_store, of_volume_policy};
 
 use super::{Finding, FindingCode, by_name};
 use crate::{

@@ -11,7 +11,7 @@ use crate::{
             writers::{writable_mounts, writes},
         },
     },
-    model::{RUN_OF, Service},
+    model::Service,
     request::second_writers::is_active,
     store::{StoreView, user_scope::stack_name},
 };
@@ -90,7 +90,7 @@ fn is_writer(service: &Service) -> bool {
     let spec = &service.spec;
     writes(&spec.task.container)
         && spec.own.is_none()
-        && !spec.labels.contains_key(RUN_OF)
+        && spec.lifecycle.run_of.is_none()
         && service.removal.is_none()
 }
 

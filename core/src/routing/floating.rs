@@ -2,11 +2,9 @@
 //!
 //! An assignment never expires, so a cluster without a quorum keeps its addresses.
 
+use super::routes::ProxyProblem;
 use crate::{
-    model::{
-        FloatingAddress, FloatingSpec, Node, NodeId, PathFault, ServiceId, TaskState, constraint,
-        reason_texts,
-    },
+    model::{FloatingAddress, FloatingSpec, Node, NodeId, PathFault, ServiceId, TaskState, constraint},
     routing::routes,
     store::StoreView,
 };
@@ -83,8 +81,10 @@ pub fn cut_off_services(view: &StoreView, node: &Node) -> BTreeSet<ServiceId> {
 }
 
 /// Returns the services that a node may be unable to serve, judging by its paths and by its proxy's `report`.
-pub fn suspect_services(view: &StoreView, node: &Node, report: &str) -> BTreeSet<ServiceId> {
-    let names = report.split("; ").filter_map(reason_texts::unreachable_service);
+pub fn suspect_services(view: &StoreView, node: &Node, report: &[ProxyProblem]) -> BTreeSet<ServiceId> {
+    let names = report
+        .iter()
+        .filter_map(|problem| problem.unreachable_service.as_ref());
     let reported = names.filter_map(|name| Some(view.service_by_name(name)?.id.clone()));
     cut_off_services(view, node)
         .into_iter()

@@ -332,3 +332,11 @@ pub fn auth_target<'a, T>(
         .max_by_key(|(_, route, _)| route.path.len())
         .map(|(.., target)| target)
 }
+
+/// A problem that a node's proxy reports.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProxyProblem {
+    pub description: String,
+    /// The name of the service whose task refuses connections, if that is the problem.
+    pub unreachable_service: Option<String>,
+}

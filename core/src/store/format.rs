@@ -4,15 +4,19 @@
 //! rejected ([`required`]), and so is a write that would drop a setting that its client cannot know. A field that the system
 //! maintains is left out instead ([`reduce`]). Every transaction and every plan passes these checks.
 
+pub mod labels;
+pub mod sentences;
 mod settings;
 
-use super::{Change, Object, StoreView};
+use super::{Change, ENTRY_VERSION, Object, StoreView};
 use crate::{
     model::{ServiceSpec, TaskSpec},
     plan::upgrade,
     request::rejection::{Rejection, RejectionCode},
 };
+use sentences::Recoverable;
 use settings::Setting;
+use std::sync::Arc;
 
 /// The format of the previous release. An upgraded cluster keeps it until it is finalised, and an older store is raised to it.
 pub const PREVIOUS_RELEASE: u32 = 19;
@@ -30,9 +34,34 @@ pub(crate) fn required_by_task(task: &TaskSpec) -> u32 {
     newest_format(&settings::of_task(task))
 }
 
-/// Returns the object without the system's fields that format `version` lacks.
+/// Returns the object as every manager reads it from an entry in format `version`, even after one of the previous release
+/// has stored it. A field that the format lacks is empty, or is recovered from a sentence.
 #[must_use]
-pub fn reduce(object: Object, _version: u32) -> Object {
+pub fn reduce(mut object: Object, version: u32) -> Object {
+    fn reduce_part(part: &mut impl Recoverable) {
+        part.forget();
+        part.recover();
+    }
+    if version >= ENTRY_VERSION {
+        return object;
+    }
+    match &mut object {
+        Object::Cluster(cluster) => Arc::make_mut(cluster)
+            .status
+            .alerts
+            .values_mut()
+            .for_each(reduce_part),
+        Object::Node(node) => {
+            let node = Arc::make_mut(node);
+            reduce_part(&mut node.status);
+            if let Some(description) = &mut node.description {
+                description.problems.iter_mut().for_each(reduce_part);
+            }
+        }
+        Object::Service(service) => Arc::make_mut(service).update.iter_mut().for_each(reduce_part),
+        Object::Task(task) => Arc::make_mut(task).wait.iter_mut().for_each(reduce_part),
+        _ => {}
+    }
     object
 }
 

@@ -9,9 +9,6 @@ use crate::{
     store::StoreView,
 };
 
-/// Begins the refusal of a machine that was cloned from a running node.
-pub const CLONED: &str = "this machine is a clone";
-
 /// Rejects a node's session if another node has its address. Also rejects it if another node has its host
 /// name and it has no previous name to fall back on.
 ///
@@ -94,6 +91,7 @@ fn name_taken(hostname: &str, holder: &NodeId) -> NodeProblem {
         what: format!("this machine's host name {hostname:?} belongs to node {holder}"),
         remedy: "give this machine a unique host name".to_owned(),
         kind: None,
+        ..NodeProblem::default()
     }
 }
 
@@ -102,5 +100,6 @@ fn address_taken(address: &str, holder: &NodeId) -> NodeProblem {
         what: format!("the advertised address {address} belongs to node {holder}"),
         remedy: "advertise an address of this machine's own (`advertise` in shoald.toml)".to_owned(),
         kind: None,
+        ..NodeProblem::default()
     }
 }

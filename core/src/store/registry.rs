@@ -4,7 +4,7 @@
 //! may mount them. Managers use them to resolve tags, and pass them to nodes that pull from that registry.
 
 use crate::{
-    model::{Labels, Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, RUN_OF, ServiceSpec},
+    model::{Labels, Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceSpec},
     request::Request,
     store::StoreView,
 };
@@ -73,7 +73,7 @@ pub fn logins_for<'a>(view: &'a StoreView, service: Option<&str>, image: &str) -
         Some(name) => {
             let origin = view
                 .service_by_name(name)
-                .and_then(|run| run.spec.labels.get(RUN_OF));
+                .and_then(|run| run.spec.lifecycle.run_of.as_ref());
             Some(origin.map_or(name, String::as_str))
         }
         None => view

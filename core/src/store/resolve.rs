@@ -264,10 +264,7 @@ fn unique_match<'a, T: 'a>(
         .collect();
     match found.len() {
         1 => Ok(found.remove(0)),
-        0 => Err(Rejection::new(
-            RejectionCode::NotFound,
-            format!("there is no {kind} {reference:?}"),
-        )),
+        0 => Err(Rejection::not_found(kind, reference)),
         count => {
             let names: Vec<String> = found
                 .iter()

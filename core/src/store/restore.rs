@@ -87,6 +87,7 @@ pub fn first_entry(view: &StoreView, mut cluster: Cluster, manager: Node, hold: 
             since: hold.restored_at,
             at: view.now(),
             avoided: false,
+            awaits_managers: false,
         };
         if is_rehearsal {
             disconnect(&mut node);

@@ -158,6 +158,7 @@ fn node(n: usize, flavour: usize) -> Node {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

@@ -6,7 +6,7 @@
 use crate::{
     model::{
         ENCRYPTED, Mode, Network, NetworkDriver, NetworkMode, NetworkSpec, NodeId, Placement, PortMode,
-        REMOVE_AT_END, RestartCondition, Service, ServiceId, ServiceSpec, Task, container_id,
+        RestartCondition, Service, ServiceId, ServiceSpec, Task, container_id,
     },
     plan::orchestrator::standalone::is_up,
     request::rejection::{Rejection, RejectionCode},
@@ -61,7 +61,7 @@ impl NodeContainers {
             };
             if is_running.is_none() {
                 container.task = None;
-                return !container.spec.labels.contains_key(REMOVE_AT_END);
+                return !container.spec.lifecycle.is_removed_at_end;
             }
             covered += usize::from(container.task.is_some());
             true

@@ -235,7 +235,7 @@ fn live_update_does_not_restart_container() {
 fn auto_remove_ignores_a_task_that_only_prepared_the_files() {
     let (mut world, nodes) = with_nodes(&["a"]);
     let mut spec = container("box", &nodes[0], RestartCondition::None);
-    spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+    spec.lifecycle.is_removed_at_end = true;
     let id = create(&mut world, spec);
     change(&mut world, &id, START);
     world.settle();

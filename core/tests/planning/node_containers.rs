@@ -65,7 +65,7 @@ fn with_containers() -> Fixture {
     let spec = bridge("mine", &f.own);
     f.world.request(&Request::CreateNetwork { spec }).unwrap();
     let mut spec = container("app", &f.own, 1);
-    spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+    spec.lifecycle.is_removed_at_end = true;
     spec.task.networks = vec![network_use("private"), network_use("mine")];
     spec.task.container.payloads = vec![secret()];
     spec.ports = vec![port(80, PortMode::Ingress)];
@@ -134,7 +134,7 @@ fn an_outdated_export_neither_loses_files_nor_repeats_a_finished_run() {
         f.create(spec);
     }
     let mut spec = container("once", &f.own, 1);
-    spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+    spec.lifecycle.is_removed_at_end = true;
     f.create(spec);
     f.world.run_workers();
     let view = f.world.view();
@@ -190,7 +190,7 @@ fn dissolving_keeps_bridge_networks_and_does_not_restart_containers() {
         node: node.clone(),
         to,
     };
-    let is_implicit = |world: &World| world.view().cluster().unwrap().spec.is_implicit();
+    let is_implicit = |world: &World| world.view().cluster().unwrap().spec.is_implicit;
     f.world.workers.get_mut(&f.other).unwrap().silent = true;
     for _ in 0..10 {
         if !is_implicit(&f.world) {

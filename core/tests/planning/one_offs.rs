@@ -169,8 +169,14 @@ fn why_names_a_node_that_cannot_bind_an_ingress_port() {
     world.run_workers();
     let node = add_node(&mut world, "old");
     let mut description = world.view().node(&node).unwrap().description.clone().unwrap();
-    let reasons = ["80/udp is taken", "8080/tcp is taken", "80/tcp is taken by nginx"];
-    description.problems = reasons.map(NodeProblem::unpublished_port).into();
+    let taken = [
+        (80, Protocol::Udp, "80/udp is taken"),
+        (8080, Protocol::Tcp, "8080/tcp is taken"),
+        (80, Protocol::Tcp, "80/tcp is taken by nginx"),
+    ];
+    description.problems = taken
+        .map(|(port, protocol, reason)| NodeProblem::unpublished_port(None, port, protocol, reason))
+        .into();
     world.open_session(&node, description);
     world.settle();
     let view = world.view();

@@ -225,7 +225,7 @@ fn shaped(name: &str, shape: &Shape) -> ServiceSpec {
         placement.max_replicas_per_node = shape.max_per_node.into();
     }
     if shape.dnsrr {
-        spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+        spec.lifecycle.is_removed_at_end = true;
     }
     spec.update = update_config(shape.update);
     spec.rollback = update_config(shape.update.rotate_left(3));
@@ -705,7 +705,7 @@ fn auto_remove_waits_for_surplus_task() {
         zone: 0,
         spread: false,
         max_per_node: 1,
-        // `restart: 5` means never restart, and `dnsrr` also adds the `REMOVE_AT_END` label.
+        // `restart: 5` means never restart, and `dnsrr` also sets `--rm`.
         restart: 5,
         dnsrr: true,
         networks: 0,

@@ -459,6 +459,7 @@ impl Script {
             since: Timestamp::ZERO,
             detail: detail.to_owned(),
             cause: None,
+            blocker: None,
         });
         let node = task.node.clone().unwrap();
         self.world.send(&node, vec![report]);

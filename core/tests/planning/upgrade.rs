@@ -101,9 +101,7 @@ fn the_week_until_finalization_is_kept_only_while_the_upgrade_is_pending() {
     let mut world = World::of_version(1, &AddressPools::default(), PREVIOUS_RELEASE);
     let (node, mut description) = world::node(&mut world.ids, "n1");
     // A node cannot choose its own start.
-    description
-        .engine_labels
-        .insert("shoal.upgraded-at".to_owned(), "0".to_owned());
+    description.upgraded_at = Some(Timestamp::ZERO);
     let (id, start) = (node.id.clone(), world.now);
     world.add_node(node, description.clone());
     world.pass(std::time::Duration::from_secs(10));
@@ -120,8 +118,8 @@ fn the_week_until_finalization_is_kept_only_while_the_upgrade_is_pending() {
     world.pass(std::time::Duration::from_secs(2));
     let stored = world.view().node(&id).unwrap().description.as_ref().unwrap();
     assert_eq!(
-        (upgrade::finalizes_at(world.view()), stored.engine_labels.len()),
-        (None, 0)
+        (upgrade::finalizes_at(world.view()), stored.upgraded_at),
+        (None, None)
     );
 }
 
@@ -130,7 +128,7 @@ fn a_new_leader_begins_the_week_of_a_node_that_an_older_one_has_recorded() {
     let mut world = World::of_version(1, &AddressPools::default(), PREVIOUS_RELEASE);
     let id = super::data::add_node(&mut world, "n1");
     let mut node = world.view().node(&id).unwrap().as_ref().clone();
-    node.description.as_mut().unwrap().engine_labels.clear();
+    node.description.as_mut().unwrap().upgraded_at = None;
     world.apply(vec![node.into()]);
     assert_eq!(upgrade::finalizes_at(world.view()), None);
     world.planner.lead(&world.store.snapshot(), world.now);

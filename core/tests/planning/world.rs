@@ -715,6 +715,7 @@ pub(crate) fn node(ids: &mut IdGen, hostname: &str) -> (Node, NodeDescription) {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

@@ -187,6 +187,7 @@ fn node(ids: &mut IdGen) -> Node {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

@@ -342,6 +342,7 @@ fn service_spec(name: String, mode: Mode, rng: &mut Rng) -> ServiceSpec {
         rollback: UpdateConfig::default(),
         routing: RoutingSpec::default(),
         automation: AutomationSpec::default(),
+        lifecycle: Default::default(),
     }
 }
 
@@ -450,6 +451,7 @@ pub(super) fn node(id: NodeId, role: Role) -> Node {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

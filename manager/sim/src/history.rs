@@ -3,7 +3,7 @@
 //! The first member to apply an index defines the history there, and every other member must reach the same
 //! state. The checks read only committed events and the resulting state.
 
-use super::{addresses, counters::Counters, promises};
+use super::{addresses, counters::Counters, messages, promises};
 use shoal_core::{
     model::{
         NodeId, PortMode, PublishedPort, RequestId, Resources, ServiceId, Slot, Task, TaskState, UpdateOrder,
@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of recent states to retain. Enough to cover the longest delay of a message to a worker.
 const MAX_STATES: usize = 1000;
+
+/// One state in this many is planned again with other messages, which costs two full turns of the planner.
+const REWORDING_INTERVAL: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -112,7 +115,13 @@ impl History {
         counters: &mut Counters,
     ) -> Result<(), String> {
         let from = self.view.index();
-        let new: Vec<&Event> = events.iter().filter(|event| event.index > from).collect();
+        let rewritten = Vec::from_iter(
+            events
+                .iter()
+                .filter(|event| event.index > from)
+                .map(messages::rewrite_event),
+        );
+        let new = Vec::from_iter(&rewritten);
         let (mut slots, mut nodes) = (BTreeSet::new(), BTreeSet::new());
         for event in &new {
             check_event(event)?;
@@ -138,6 +147,9 @@ impl History {
         }
         if !new.is_empty() {
             self.survivors.check(&self.view, view, &new)?;
+        }
+        if !new.is_empty() && view.index().is_multiple_of(REWORDING_INTERVAL) {
+            messages::check(view)?;
         }
         addresses::check(view, &new)
     }

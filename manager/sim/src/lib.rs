@@ -12,6 +12,7 @@ mod counters;
 mod disk;
 mod history;
 mod kinds;
+mod messages;
 mod mirrors;
 mod network;
 mod operator;

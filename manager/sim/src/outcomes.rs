@@ -8,7 +8,7 @@ use shoal_core::{
         TaskState, UpdateState,
     },
     report::problems,
-    store::{Event, Object, StoreView, format},
+    store::{Event, Object, StoreView},
 };
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(crate) fn check_event(before: &StoreView, event: &Event) -> Result<(), Strin
     }
 }
 
-/// Checks that a restore names the migrations that have completed on its volumes, and that `shoal status` then lists them.
+/// Checks that a restore warns of the migrations that have completed on its volumes, and that `shoal status` then lists them.
 /// `view` is the state directly after the event.
 pub(crate) fn check_restore(view: &StoreView, event: &Event) -> Result<(), String> {
     let (Object::VolumeOperation(new), Some(Object::VolumeOperation(old))) = (&event.object, &event.old)
@@ -59,7 +59,7 @@ pub(crate) fn check_restore(view: &StoreView, event: &Event) -> Result<(), Strin
             .iter()
             .any(|problem| problem.kind == "migration-outdated");
         let can_be_listed = service.removal.is_none();
-        if !new.error.contains(name) || is_listed != can_be_listed {
+        if new.error.is_empty() || is_listed != can_be_listed {
             return Err(format!(
                 "the restore {} does not outdate the migration {name}",
                 new.id

@@ -10,16 +10,19 @@ pub(super) mod restarts;
 pub(super) mod writers;
 
 use crate::{
+    messages,
     operator::STACK_PREFIX,
     worker::{Process, Worker},
 };
 use shoal_core::{
     data::volumes::{self, identity},
     model::{
-        DesiredState, MountSource, Node, Overlap, RestartCondition, Revision, Service, ServiceId, Slot, Task,
-        TaskSpec, TaskState, UpdateState, constraint,
+        DesiredState, IdGen, MountSource, Node, Overlap, RestartCondition, Revision, Service, ServiceId,
+        Slot, Task, TaskSpec, TaskState, UpdateState, WaitCause, WallTime, constraint,
     },
-    store::{Event, Object, StoreView},
+    plan::allocator::TableProgress,
+    request::{self, Request, RequestContext, VolumeChange},
+    store::{Change, Event, Object, StoreView},
 };
 use std::collections::BTreeSet;
 
@@ -74,30 +77,46 @@ pub(super) fn check_event(view: &StoreView, event: &Event) -> Result<(), String>
     }
 }
 
-/// Checks that no move or restore is refused because of a `near` rule between two users of the same volume.
-pub(super) fn check_refusal(view: &StoreView, message: &str) -> Result<(), String> {
-    let Some((subject, rule)) = message
-        .split_once(" cannot run: ")
-        .filter(|(_, rule)| rule.contains("near "))
-    else {
+/// Checks that no move or restore is refused because of a `near` rule between two users of the same volume: the request
+/// must also be refused without those rules.
+pub(super) fn check_refusal(view: &StoreView, request: &Request) -> Result<(), String> {
+    if !matches!(request, Request::ChangeVolumes(VolumeChange::Start { .. })) {
         return Ok(());
-    };
-    let service = |text: &str| {
-        text.rsplit([' ', '(', ')', ','])
-            .find_map(|name| view.service_by_name(name))
-    };
-    let volume = |text: &str| volume_of(&service(text)?.spec.task);
+    }
     // A node that is cut off before it reports a new volume can return with a second volume of that name.
-    let copy = |text: &str| {
-        let node = view.node(&service(text)?.volume_nodes.get(&1)?.node)?;
-        volumes::has(view, node, volume(text)?).then_some(&node.id)
+    let copy = |service: &Service| {
+        let node = view.node(&service.volume_nodes.get(&1)?.node)?;
+        volumes::has(view, node, volume_of(&service.spec.task)?).then_some(&node.id)
     };
-    let have_own_copies = copy(subject).zip(copy(rule)).is_some_and(|(a, b)| a != b);
-    match volume(subject).is_some() && volume(subject) == volume(rule) && !have_own_copies {
-        true => Err(format!(
-            "a volume's users keep each other from following it: {message}"
+    let shares_volume = |one: &Service, other: &Service| {
+        let volume = volume_of(&one.spec.task);
+        let have_own_copies = copy(one).zip(copy(other)).is_some_and(|(a, b)| a != b);
+        volume.is_some() && volume == volume_of(&other.spec.task) && !have_own_copies
+    };
+    let relaxed = view.services().map(|service| {
+        let mut next = Service::clone(service);
+        let near = &mut next.spec.automation.affinity.near;
+        near.retain(|name| {
+            view.service_by_name(name)
+                .is_none_or(|other| !shares_volume(service, other))
+        });
+        Change::from(next)
+    });
+    let plan = |view: &StoreView| {
+        let mut ctx = RequestContext {
+            ids: &mut IdGen::from_number(u64::MAX),
+            now: view.now(),
+            table_progress: TableProgress::default(),
+            wall: WallTime::default(),
+            version: view.version(),
+        };
+        request::plan(view, request, &mut ctx)
+    };
+    match plan(view) {
+        Err(refusal) if plan(&messages::with_changes(view, relaxed)).is_ok() => Err(format!(
+            "a volume's users keep each other from following it: {refusal}"
         )),
-        false => Ok(()),
+        Err(_) | Ok(_) => Ok(()),
     }
 }
 
@@ -180,7 +199,7 @@ fn check_stop(view: &StoreView, old: &Task, new: &Task) -> Result<(), String> {
     let is_update = new
         .wait
         .as_ref()
-        .is_some_and(|wait| wait.detail.contains("update"));
+        .is_some_and(|wait| wait.cause == Some(WaitCause::Replaced));
     match revisions.filter(|(current, own)| is_update && is_same(current, own)) {
         Some((current, _)) => Err(format!(
             "task {} was replaced for {:?}, which changes nothing",

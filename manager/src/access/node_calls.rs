@@ -10,7 +10,7 @@ use shoal_api::{
 use shoal_core::{
     model::{built_stack, is_project_image, project_stack},
     request::confinement,
-    store::{StoreView, format, user_scope},
+    store::{StoreView, user_scope},
 };
 use tonic::Status;
 

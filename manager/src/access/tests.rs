@@ -123,6 +123,7 @@ async fn add_worker(manager: &TestManager, id: &NodeId) {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

@@ -92,6 +92,8 @@ impl AuditedCall {
             object: describe::objects(view, path, message),
             result: UNKNOWN.to_owned(),
             commit: describe::commit(call, message).unwrap_or_default(),
+            is_plan: describe::is_plan(call, message),
+            services: describe::scaled_services(view, call, message),
             details: describe::sanitize(&describe::request(view, call, message).unwrap_or_default()),
             ..AuditRecord::default()
         };
@@ -141,13 +143,14 @@ impl AuditedCall {
         }
         OK.clone_into(&mut self.record.result);
         self.log.append(self.record.clone());
-        for (details, offset) in continued.into_iter().zip(1..) {
+        for (passage, offset) in continued.into_iter().zip(1..) {
             // The log is ordered by time.
             let (id, wall) = (record_id(), self.record.wall + offset);
             self.log.append(AuditRecord {
                 id,
                 wall,
-                details,
+                details: passage.text,
+                services: passage.services,
                 ..self.record.clone()
             });
         }

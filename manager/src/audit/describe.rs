@@ -16,7 +16,7 @@ use shoal_core::{
     report::differences,
     store::{StoreView, resolve},
 };
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The calls whose response `add_response` reads.
 pub(super) const DESCRIBED_RESPONSES: [&str; 4] = [
@@ -31,6 +31,17 @@ const MAX_TEXT_BYTES: usize = 1000;
 
 /// Maximum number of records for one deploy, so that a few large deploys cannot rotate the log away.
 const MAX_DEPLOY_RECORDS: usize = 32;
+
+/// Maximum number of services whose new size a record has.
+const MAX_SCALED_SERVICES: usize = 32;
+
+/// A part of the description of a deploy.
+#[derive(Debug, Default)]
+pub(super) struct Passage {
+    pub(super) text: String,
+    /// The changes of each service whose description begins in the text.
+    pub(super) services: BTreeMap<String, String>,
+}
 
 /// Returns whether the call's record needs its first message.
 pub(crate) fn reads_request(path: &str) -> bool {
@@ -73,6 +84,31 @@ pub(super) fn commit(call: &str, message: &[u8]) -> Option<String> {
     Some(sanitize(&format!("{:.80}", request.commit)))
 }
 
+/// Returns whether the request is a dry run.
+pub(super) fn is_plan(call: &str, message: &[u8]) -> bool {
+    match call {
+        "Control/DeployStack" => decode(message).is_some_and(|request: v1::DeployStackRequest| request.plan),
+        "Control/RollbackStack" => {
+            decode(message).is_some_and(|request: v1::RollbackStackRequest| request.plan)
+        }
+        "Automation/Rebalance" => decode(message).is_some_and(|request: v1::RebalanceRequest| request.plan),
+        _ => false,
+    }
+}
+
+/// Returns the number of replicas that a request gives each service.
+pub(super) fn scaled_services(view: &StoreView, call: &str, message: &[u8]) -> BTreeMap<String, String> {
+    if call != "Control/ScaleServices" {
+        return BTreeMap::new();
+    }
+    let request: v1::ScaleServicesRequest = decode(message).unwrap_or_default();
+    let scales = request.scales.into_iter().take(MAX_SCALED_SERVICES).map(|scale| {
+        let name = name_of_id(view, &scale.reference).unwrap_or(scale.reference);
+        (sanitize(&format!("{name:.100}")), scale.replicas.to_string())
+    });
+    scales.collect()
+}
+
 /// Summarises the change that a request asks for.
 pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<String> {
     let word = |is_set: bool, word: &str| is_set.then(|| word.to_owned());
@@ -90,9 +126,7 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
             Some(format!("{:?}", decode::<v1::ChangeServicesRequest>(message)?.action()).to_lowercase())
         }
         "Control/ScaleServices" => Some(replicas(&decode(message)?)),
-        "Control/DeployStack" => word(decode::<v1::DeployStackRequest>(message)?.plan, "plan only"),
-        "Control/RollbackStack" => word(decode::<v1::RollbackStackRequest>(message)?.plan, "plan only"),
-        "Automation/Rebalance" => word(decode::<v1::RebalanceRequest>(message)?.plan, "plan only"),
+        _ if is_plan(call, message) => Some("plan only".to_owned()),
         "Routing/SetMaintenance" => Some(maintenance(&decode(message)?)),
         "Control/PauseUpdate" => word(decode::<v1::PauseUpdateRequest>(message)?.resume, "resume"),
         "Automation/ChangeJob" => {
@@ -143,23 +177,25 @@ pub(super) fn request(view: &StoreView, call: &str, message: &[u8]) -> Option<St
 }
 
 /// Adds the result of a call to its record. Returns the details that need further records.
-pub(super) fn add_response(record: &mut AuditRecord, message: &[u8]) -> Vec<String> {
+pub(super) fn add_response(record: &mut AuditRecord, message: &[u8]) -> Vec<Passage> {
     if record.call.starts_with("Users/") {
         let issued: v1::IssuedToken = decode(message).unwrap_or_default();
         record.details = format!("issued {:.12}", issued.id);
         if record.call == "Users/Login" {
             record.user = issued.user;
         }
-    } else if record.details.is_empty() {
-        let mut texts = paginate(&stack_changes(decode(message).unwrap_or_default())).into_iter();
-        record.details = texts.next().unwrap_or_default();
-        return texts.collect();
+    } else if !record.is_plan {
+        let mut passages = paginate(stack_changes(decode(message).unwrap_or_default())).into_iter();
+        let first = passages.next().unwrap_or_default();
+        record.details = first.text;
+        record.services = first.services;
+        return passages.collect();
     }
     Vec::new()
 }
 
 /// Returns the phrases that describe a deploy when they are joined with commas.
-fn stack_changes(response: v1::DeployStackResponse) -> Vec<String> {
+fn stack_changes(response: v1::DeployStackResponse) -> Vec<Passage> {
     let v1::DeployStackResponse {
         settings,
         changes,
@@ -171,10 +207,10 @@ fn stack_changes(response: v1::DeployStackResponse) -> Vec<String> {
     } = response;
     let settings = settings
         .into_iter()
-        .map(|it| (it.action(), it.subject, it.details));
+        .map(|it| (it.action(), it.subject, it.details, false));
     let services = changes
         .into_iter()
-        .map(|it| (it.action(), it.service, it.details));
+        .map(|it| (it.action(), it.service, it.details, true));
     let networks = networks.into_iter().map(|it| {
         // The details of a new network are warnings, which may quote its options.
         let action = it.action();
@@ -183,45 +219,55 @@ fn stack_changes(response: v1::DeployStackResponse) -> Vec<String> {
         } else {
             Vec::new()
         };
-        (action, format!("network {}", it.network), details)
+        (action, format!("network {}", it.network), details, false)
     });
     let mut phrases = Vec::new();
-    for (action, subject, mut details) in settings.chain(services).chain(networks) {
+    for (action, subject, mut details, is_service) in settings.chain(services).chain(networks) {
         match action {
             StackAction::Create => details.insert(0, "created".to_owned()),
             StackAction::Remove => details.insert(0, "removed".to_owned()),
             StackAction::Update => {}
             StackAction::Keep | StackAction::Unspecified => continue,
         }
-        phrases.extend(
-            format!("{subject} ({})", details.join(", "))
-                .split(", ")
-                .map(sanitize),
-        );
+        let details = details.join(", ");
+        let mut services = BTreeMap::new();
+        if is_service {
+            let mut changes = Vec::from_iter(details.split(", ").map(sanitize)).join(", ");
+            changes.truncate(changes.floor_char_boundary(MAX_TEXT_BYTES));
+            services.insert(subject.clone(), changes);
+        }
+        for text in format!("{subject} ({details})").split(", ").map(sanitize) {
+            phrases.push(Passage {
+                text,
+                services: std::mem::take(&mut services),
+            });
+        }
     }
     phrases
 }
 
-/// Joins phrases into texts that each fit a record.
-fn paginate(phrases: &[String]) -> Vec<String> {
-    let mut texts: Vec<String> = Vec::new();
-    for (index, phrase) in phrases.iter().enumerate() {
-        if let Some(text) = texts
-            .last_mut()
-            .filter(|it| it.len() + ", ".len() + phrase.len() <= MAX_TEXT_BYTES)
-        {
-            text.extend([", ", phrase]);
-        } else if texts.len() + 1 < MAX_DEPLOY_RECORDS {
-            texts.push(phrase.clone());
+/// Joins phrases into passages that each fit a record.
+fn paginate(phrases: Vec<Passage>) -> Vec<Passage> {
+    let count = phrases.len();
+    let mut passages: Vec<Passage> = Vec::new();
+    for (index, phrase) in phrases.into_iter().enumerate() {
+        let has_room =
+            |last: &&mut Passage| last.text.len() + ", ".len() + phrase.text.len() <= MAX_TEXT_BYTES;
+        if let Some(last) = passages.last_mut().filter(has_room) {
+            last.text.extend([", ", &phrase.text]);
+            last.services.extend(phrase.services);
+        } else if passages.len() + 1 < MAX_DEPLOY_RECORDS {
+            passages.push(phrase);
         } else {
-            texts.push(format!(
-                "{} more changes; see `shoal stack history`",
-                phrases.len() - index
-            ));
+            let text = format!("{} more changes; see `shoal stack history`", count - index);
+            passages.push(Passage {
+                text,
+                ..Passage::default()
+            });
             break;
         }
     }
-    texts
+    passages
 }
 
 /// Shortens a text, and cuts it at a token that was passed in place of a name.
@@ -309,7 +355,7 @@ mod tests {
             details: vec!["environment: SHOAL-token".to_owned(), "ports".to_owned()],
             service_id: None,
         };
-        paginate(&stack_changes(v1::DeployStackResponse {
+        let passages = paginate(stack_changes(v1::DeployStackResponse {
             changes: (0..services).map(change).collect(),
             settings: vec![v1::StackSettingChange {
                 subject: "backup policy of stack shop".to_owned(),
@@ -318,7 +364,9 @@ mod tests {
                 details: Vec::new(),
             }],
             ..Default::default()
-        }))
+        }));
+        assert_eq!(passages[0].services["shop_0"], "environment: SHOAL-…, ports");
+        passages.into_iter().map(|passage| passage.text).collect()
     }
 
     #[test]

@@ -85,6 +85,8 @@ impl AuditLog {
                 .unwrap_or(super::UNKNOWN)
                 .to_owned(),
             details: describe::sanitize(&record.details),
+            is_plan: false,
+            services: Default::default(),
             manager: describe::node_name(&view, &self.member.node),
             ..AuditRecord::default()
         });

@@ -1,6 +1,9 @@
 //! The latest report of each node's proxy. Only the leader receives them, and keeps them in memory.
 
-use shoal_core::model::{NodeId, ServiceId, Timestamp};
+use shoal_core::{
+    model::{NodeId, ServiceId, Timestamp},
+    routing::routes::ProxyProblem,
+};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -16,7 +19,7 @@ pub(crate) struct ProxyReports(Arc<Mutex<BTreeMap<NodeId, NodeReport>>>);
 #[derive(Debug)]
 pub(crate) struct NodeReport {
     pub(crate) received: Instant,
-    pub(crate) problem: String,
+    pub(crate) problems: Vec<ProxyProblem>,
     /// The numbers of requests and errors, by update.
     pub(crate) canaries: BTreeMap<(ServiceId, Timestamp), (u64, u64)>,
 }
@@ -28,10 +31,10 @@ impl ProxyReports {
         reports
     }
 
-    pub(crate) fn problems(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn problems(&self) -> BTreeMap<NodeId, Vec<ProxyProblem>> {
         self.current()
             .iter()
-            .map(|(node, it)| (node.clone(), it.problem.clone()))
+            .map(|(node, it)| (node.clone(), it.problems.clone()))
             .collect()
     }
 }

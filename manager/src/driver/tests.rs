@@ -63,6 +63,7 @@ fn bootstrap() -> Request {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

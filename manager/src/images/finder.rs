@@ -15,7 +15,7 @@ use shoal_api::v1::{ImageResolveRequest, ImageResolveResponse};
 use shoal_core::{
     model::{NodeId, NodeState, Platform, Role, TaskId},
     plan::trust::accepts_image,
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{
     collections::BTreeMap,

@@ -27,6 +27,7 @@ fn node(number: u64, state: NodeState) -> Node {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

@@ -124,7 +124,7 @@ pub(crate) async fn report_storage_failure(view: &shoal_core::store::StoreView, 
 
 /// Returns whether the last delivery has reached nobody.
 fn has_failed(receiver: &AlertReceiver) -> bool {
-    !receiver.error.is_empty() && !receiver.error.starts_with(delivery::PARTLY_DELIVERED)
+    !receiver.error.is_empty() && !receiver.is_partly_delivered
 }
 
 impl AlertSender {
@@ -140,10 +140,12 @@ impl AlertSender {
         // After a failure, only a delivery shows that the receiver works again. It gets a test if nothing is due any more.
         if due.is_some() || is_heartbeat || has_failed(&receiver) {
             let message = Message::new(&self.0.view(), due.clone().unwrap_or_default());
-            receiver.error = delivery::send_patiently(&receiver.spec, &message)
+            let failure = delivery::send_patiently(&receiver.spec, &message)
                 .await
                 .err()
                 .unwrap_or_default();
+            receiver.error = failure.error;
+            receiver.is_partly_delivered = failure.is_partial;
         }
         if let Some(delivered) = due.filter(|_| !has_failed(&receiver)) {
             receiver.notified = delivered.notified;
@@ -152,6 +154,7 @@ impl AlertSender {
             let change = AlertChange::Record {
                 notified: receiver.notified.clone(),
                 error: receiver.error.clone(),
+                is_partly_delivered: receiver.is_partly_delivered,
             };
             let request = Request::ChangeAlert {
                 name: name.clone(),

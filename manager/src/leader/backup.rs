@@ -262,7 +262,7 @@ pub(crate) fn check_cluster(view: &StoreView) -> Result<(), Rejection> {
     if view.is_on_hold() {
         return Err(on_hold());
     }
-    if view.cluster().is_none_or(|cluster| cluster.spec.is_implicit()) {
+    if view.cluster().is_none_or(|cluster| cluster.spec.is_implicit) {
         let rejection = Rejection::new(RejectionCode::NotFound, "this node is in no cluster");
         return Err(rejection.with_hint("`shoal cluster init` creates one"));
     }

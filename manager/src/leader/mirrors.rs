@@ -72,7 +72,12 @@ impl MirrorRunner {
     }
 
     /// Adds a file's mirrors to its deploy.
-    pub(crate) async fn declare(&self, request: Request, sizes: BTreeMap<String, u64>) -> Request {
+    pub(crate) async fn declare(
+        &self,
+        request: Request,
+        sizes: BTreeMap<String, u64>,
+        is_development: bool,
+    ) -> Request {
         if sizes.is_empty() {
             return request;
         }
@@ -92,6 +97,7 @@ impl MirrorRunner {
             request: Box::new(request),
             sizes,
             probes,
+            is_development,
         }
     }
 

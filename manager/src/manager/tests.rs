@@ -26,6 +26,7 @@ async fn try_start(state: &Path, credentials: &Credentials) -> Result<Manager, S
         managers: Vec::new(),
         version: "0.0.0-test".to_owned(),
         kernel: "test".to_owned(),
+        is_development: false,
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     Manager::start(

@@ -12,7 +12,7 @@ use shoal_api::{
     limits::MAX_MESSAGE_BYTES,
     v1::{self, ca_client::CaClient, image_progress::Progress},
 };
-use shoal_core::{model::NodeId, request::MAX_APPROVED_IMAGES, store::format};
+use shoal_core::{model::NodeId, request::MAX_APPROVED_IMAGES};
 use std::convert::Infallible;
 use tonic::{Code, Status, body::Body};
 

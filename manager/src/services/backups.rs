@@ -19,12 +19,11 @@ use shoal_core::{
         },
     },
     model::{Backup, BackupStore, CLUSTER_REPOSITORY, StoreLocation},
-    plan::upgrade,
     request::{
         BackupReport, OperationRequest, Request as Write, StoreChange,
         rejection::{Rejection, RejectionCode},
     },
-    store::{format, user_scope::volume_filter},
+    store::user_scope::volume_filter,
 };
 use std::sync::Arc;
 use tonic::{Request, Response, Status};

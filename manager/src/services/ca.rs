@@ -302,6 +302,7 @@ fn new_node(id: NodeId, role: Role, availability: Availability, key_digest: [u8;
             since: wall_now(),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: Some(key_digest),

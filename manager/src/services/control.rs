@@ -49,6 +49,8 @@ pub struct ManagerInfo {
     pub version: String,
     /// The kernel release, as in `uname -r`.
     pub kernel: String,
+    /// Whether this is the cluster of `shoal dev up`.
+    pub is_development: bool,
 }
 
 #[derive(Debug)]

@@ -2,6 +2,7 @@
 
 mod changes;
 mod events;
+mod stored_records;
 
 use super::{refusal_status, volumes::RpcResult};
 use crate::{access::CallScope, audit::AuditLog, driver::DriverHandle, node_history, routing::NodeRouter};

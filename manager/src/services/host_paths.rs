@@ -12,7 +12,7 @@ use shoal_api::{
 use shoal_core::{
     data::host_paths,
     model::{HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, NodeId, Task, TaskId},
-    store::{StoreView, format, node_scope::is_node_scoped},
+    store::{StoreView, node_scope::is_node_scoped},
 };
 use std::time::Duration;
 use tokio::time::timeout;

@@ -23,7 +23,7 @@ use shoal_core::{
     report::{explain, problems, verdict},
     request::{Request as Write, RoutingChange},
     routing::routes,
-    store::{StoreView, format},
+    store::StoreView,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 use tokio::sync::mpsc;
@@ -225,7 +225,7 @@ impl RoutingService {
             node,
             NodeReport {
                 received: Instant::now(),
-                problem: format!("{:.500}", report.problem),
+                problems: report.problems(),
                 canaries,
             },
         );
@@ -258,7 +258,8 @@ impl RoutingService {
         let problems = nodes.iter().filter_map(|id| {
             let node = view.node(id)?;
             let description = node.description.as_ref()?;
-            let problem = problems::of_proxy(view, node, &reports.get(id)?.problem).join("; ");
+            let found = problems::of_proxy(view, node, &reports.get(id)?.problems);
+            let problem = Vec::from_iter(found.into_iter().map(|problem| problem.description)).join("; ");
             (!problem.is_empty()).then(|| format!("node {}: {problem}", description.hostname))
         });
         let broken = routes::all(view).filter(|(_, route)| routes::lacks_auth_service(view, route));

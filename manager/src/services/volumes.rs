@@ -229,12 +229,13 @@ impl Volumes for VolumesService {
             policy,
             hooks,
             request_id,
+            creates_volume,
         } = request.into_inner();
         let view = self.handle.view();
         let policy = policy.map(TryInto::try_into).transpose()?;
         let warnings = policy
             .as_ref()
-            .map(|policy| shoal_core::review::data::of_volume_policy(&view, &name, policy));
+            .map(|policy| shoal_core::review::data::of_volume_policy(&view, &name, policy, creates_volume));
         let change = VolumeChange::Configure {
             name,
             policy,

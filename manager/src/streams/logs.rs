@@ -309,7 +309,7 @@ fn batch_header(view: &StoreView, task: &Task, with_details: bool) -> TaskLines 
         lines: Vec::new(),
         cursor: None,
         details: revision
-            .map(|revision| revision.task.container.labels.clone())
+            .map(|revision| revision.task.container.shown_labels())
             .unwrap_or_default(),
     }
 }

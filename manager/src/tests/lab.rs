@@ -487,6 +487,7 @@ fn manager(ids: &mut IdGen, raft_id: u64, entry_version: u32) -> Node {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: Some(ManagerStatus {
             raft_id,

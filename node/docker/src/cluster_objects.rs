@@ -7,6 +7,7 @@ use crate::{error::ApiError, request::Request};
 use http::StatusCode;
 use shoal_api::{convert::error_details, v1::ErrorCode};
 use shoal_core::model::Labels;
+use shoal_core::request::rejection::RejectionSubject;
 
 /// Returns the `version` parameter, which every update requires. `kind` names the object.
 pub(crate) fn version(request: &Request, kind: &str) -> Result<u64, ApiError> {
@@ -32,20 +33,16 @@ pub(crate) fn not_found(kind: &str, reference: &str) -> ApiError {
 /// Converts the error of a request for the object `reference`, which is of this `kind`.
 pub(crate) fn swarm_error(status: tonic::Status, kind: &str, reference: &str) -> ApiError {
     let details = error_details(&status);
-    let (field, message) = (details.field.as_str(), details.message.as_str());
-    // The first quoted word of a message is the name of the object that it is about.
-    let named = message.split('"').nth(1).unwrap_or_default();
+    let field = details.field.as_str();
+    let first = details.subjects.first().cloned().unwrap_or_default();
+    let named = first.name.as_str();
     let (code, phrase) = match (details.code(), field) {
         (ErrorCode::NotFound, "") if named == reference => return not_found(kind, reference),
         (ErrorCode::NotFound, _) if field.starts_with("task.networks") => return not_found("network", named),
-        (ErrorCode::NotFound, _) if field.starts_with("task.container.payloads") => {
-            let missing = if message.contains("no secret") {
-                "secret"
-            } else {
-                "config"
-            };
-            (StatusCode::BAD_REQUEST, format!("{missing} not found: {named}"))
-        }
+        (ErrorCode::NotFound, _) if field.starts_with("task.container.payloads") => (
+            StatusCode::BAD_REQUEST,
+            format!("{} not found: {named}", first.kind),
+        ),
         (ErrorCode::Conflict, "name") if kind == "service" => {
             let phrase =
                 format!("name conflicts with an existing object: service {reference} already exists");
@@ -56,9 +53,9 @@ pub(crate) fn swarm_error(status: tonic::Status, kind: &str, reference: &str) ->
             let phrase = format!("rpc error: code = AlreadyExists desc = {kind} {reference} already exists");
             return ApiError::conflict(phrase);
         }
-        (ErrorCode::Conflict, _) if field.starts_with("ports") => {
-            let port = message.split([' ', '/']).nth(1).unwrap_or_default();
-            let phrase = format!("port '{port}' is already in use by service '{named}'");
+        (ErrorCode::Conflict, _) if first.kind == RejectionSubject::PORT => {
+            let service = details.subject("service").unwrap_or_default();
+            let phrase = format!("port '{named}' is already in use by service '{service}'");
             (StatusCode::BAD_REQUEST, phrase)
         }
         (ErrorCode::Unsupported, "mode") => (

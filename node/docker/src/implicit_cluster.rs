@@ -6,7 +6,7 @@
 
 use crate::{calls::App, error::ApiError};
 use shoal_api::v1;
-use shoal_core::model::IMPLICIT_LABEL;
+use shoal_core::model::ClusterSpec;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -44,5 +44,5 @@ pub(crate) fn is_implicit(response: &v1::GetClusterResponse) -> bool {
         .cluster
         .as_ref()
         .and_then(|cluster| cluster.spec.as_ref());
-    spec.is_some_and(|spec| spec.labels.contains_key(IMPLICIT_LABEL))
+    spec.is_some_and(|spec| ClusterSpec::try_from(spec.clone()).is_ok_and(|spec| spec.is_implicit))
 }

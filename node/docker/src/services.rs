@@ -78,7 +78,7 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "mode", "name", "runtime"])?;
     let mut listed = Vec::new();
     for (service, summary) in all(&app).await? {
-        let labels = with_stack_label(service.spec.labels.clone(), &summary.stack_name);
+        let labels = with_stack_label(service.spec.shown_labels(), &summary.stack_name);
         let is_match = filters.any("id", |id| service.id.as_str().starts_with(id))
             && filters.any("name", |name| service.spec.name.starts_with(name))
             && filters.any("mode", |mode| mode == service.spec.mode.kind().name())

@@ -205,7 +205,7 @@ impl TaskFilter {
         }
         let mut services = BTreeMap::new();
         for (service, summary) in candidates {
-            let labels = with_stack_label(service.spec.labels.clone(), &summary.stack_name);
+            let labels = with_stack_label(service.spec.shown_labels(), &summary.stack_name);
             if has_labels(&labels, filters.values("label")) {
                 services.insert(service.id.to_string(), service);
             }
@@ -301,6 +301,7 @@ mod tests {
                 since: Timestamp::default(),
                 detail: "why".to_owned(),
                 cause: None,
+                blocker: None,
             });
             assert_eq!(waiting.details(None, &[])["Status"]["Err"], error);
         }

@@ -8,7 +8,7 @@ use shoal_api::convert::{Details, Malformed, status};
 use shoal_api::identity::Identity;
 use shoal_api::v1::{self, ErrorCode, users_client::UsersClient};
 use shoal_core::error_chain;
-use tonic::{Code, Status};
+use tonic::Status;
 
 impl Roles {
     pub(crate) async fn check_certificate(

@@ -4,7 +4,7 @@ use super::RolesError;
 use super::manager::ManagerHost;
 use crate::identity::Membership;
 use shoal_api::call::Peers;
-use shoal_core::store::node_identity::CLONED;
+use shoal_core::model::reason_texts::CLONED;
 use std::{path::PathBuf, time::Duration};
 
 /// The longest delay of a manager that has merely moved.

@@ -172,7 +172,7 @@ pub(super) fn can_convert(view: &StoreView, spec: &InitSpec) -> bool {
 }
 
 fn is_implicit(view: &StoreView) -> bool {
-    view.cluster().is_some_and(|cluster| cluster.spec.is_implicit())
+    view.cluster().is_some_and(|cluster| cluster.spec.is_implicit)
 }
 
 fn addresses(spec: &InitSpec, listen: Option<SocketAddr>) -> Reconnect {

@@ -221,6 +221,7 @@ impl ManagerHost {
                 .collect(),
             version: super::full_version(),
             kernel: self.runtime.facts().kernel.clone(),
+            is_development: self.config.dev,
             data_program: self.config.programs.data.clone(),
         };
         let shutdown = CancellationToken::new();

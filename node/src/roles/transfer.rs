@@ -21,7 +21,7 @@ use shoal_core::store::transfer::{self, NodeContainers};
 use shoal_manager::BootstrapError;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Status, transport::Channel};
 
 /// Timeout for a call to the cluster that the node is leaving, which may have no quorum.
 const OLD_CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -107,7 +107,7 @@ impl Engine {
             let description = format!(
                 "containers in encrypted networks on the node {node} are not reached from here: that node has no key"
             );
-            Problem::new(&description, "upgrade Shoal on that node")
+            Problem::new(&description, "check the log of shoald on that node").with_peer(node)
         });
         failure.into_iter().chain(missing).chain(keyless).collect()
     }

@@ -5,6 +5,7 @@
 mod paths;
 
 use self::paths::Topology;
+use crate::message::BindFailure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::SystemTime;
@@ -46,7 +47,7 @@ pub struct NetStatus {
     pub names: NamesState,
     /// Published ports that could not be bound, each with the process that uses it or the error. They forward
     /// no traffic until a retry succeeds.
-    pub ports_taken: BTreeMap<PortKey, String>,
+    pub ports_taken: BTreeMap<PortKey, BindFailure>,
     /// Endpoints without DNS, with the reason. They are retried.
     pub dns_failures: BTreeMap<EndpointId, String>,
     /// The status of the encrypted mesh, or `None` if the node has no key.
@@ -104,6 +105,10 @@ pub struct Problem {
     pub remedy: String,
     /// How much the problem matters.
     pub effect: Effect,
+    /// The address of the node whose path has the problem.
+    pub peer: Option<IpAddr>,
+    /// Whether the failure of that node would explain the problem too.
+    pub peer_may_be_dead: bool,
 }
 
 /// What a problem means for traffic.
@@ -134,6 +139,15 @@ impl Problem {
             description: sanitize_line(description, MAX_TEXT_LEN),
             remedy: sanitize_line(remedy, MAX_TEXT_LEN),
             effect: Effect::Blocking,
+            peer: None,
+            peer_may_be_dead: false,
+        }
+    }
+
+    pub(super) fn with_peer(self, peer: IpAddr) -> Self {
+        Self {
+            peer: Some(peer),
+            ..self
         }
     }
 
@@ -244,7 +258,7 @@ impl NetStatus {
     pub(crate) fn update_process(
         &mut self,
         names: NamesState,
-        ports_taken: BTreeMap<PortKey, String>,
+        ports_taken: BTreeMap<PortKey, BindFailure>,
         dns_failures: &BTreeMap<EndpointId, String>,
     ) -> bool {
         if self.names == names && self.ports_taken == ports_taken && self.dns_failures == *dns_failures {

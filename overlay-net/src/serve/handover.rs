@@ -286,7 +286,14 @@ mod tests {
                 address: None,
                 port,
             };
-            (key, "taken by somebody whose name is long".repeat(9))
+            let description = "taken by somebody whose name is long".repeat(9);
+            (
+                key,
+                crate::message::BindFailure {
+                    description,
+                    lacks_address: false,
+                },
+            )
         };
         for before in [vec![Vec::new()], vec![Vec::new(), (0..40).map(long).collect()]] {
             let (mut here, there) = UnixStream::pair().unwrap();

@@ -4,6 +4,7 @@
 //! DNAT handles connections to a published port before any process sees them, except over the loopback
 //! device, and on a rootless node, which has no rules in the machine's namespace. A port that another process has bound is retried until it is free.
 
+use crate::message::BindFailure;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -32,7 +33,7 @@ const OWNER_LOOKUP_PERIOD: u32 = 30;
 pub(super) struct Ports {
     wanted: BTreeMap<PortKey, Rc<Backends>>,
     bound: BTreeMap<PortKey, BoundPort>,
-    taken: BTreeMap<PortKey, String>,
+    taken: BTreeMap<PortKey, BindFailure>,
     attempts: u32,
     /// The addresses that can be bound although the host may not have them.
     pub(super) floating: BTreeSet<IpAddr>,
@@ -194,7 +195,7 @@ impl Ports {
     }
 
     /// Returns the ports that could not be bound, with the reason.
-    pub(super) fn taken(&self) -> &BTreeMap<PortKey, String> {
+    pub(super) fn taken(&self) -> &BTreeMap<PortKey, BindFailure> {
         &self.taken
     }
 
@@ -248,11 +249,14 @@ impl Ports {
                 if known.is_some() && !self.attempts.is_multiple_of(OWNER_LOOKUP_PERIOD) {
                     return;
                 }
-                let description = describe_error(&key, &error);
-                if known != Some(&description) {
-                    tracing::warn!(port = %key, description, "cannot bind a published port");
+                let failure = BindFailure {
+                    description: describe_error(&key, &error),
+                    lacks_address: error.kind() == io::ErrorKind::AddrNotAvailable,
+                };
+                if known != Some(&failure) {
+                    tracing::warn!(port = %key, description = failure.description, "cannot bind a published port");
                 }
-                self.taken.insert(key, description);
+                self.taken.insert(key, failure);
             }
         }
     }

@@ -268,7 +268,10 @@ fn binds_port_only_on_its_address() {
             .await;
         let status = world.net().status();
         let reason = status.borrow().ports_taken[&at("192.0.2.200")].clone();
-        assert!(reason.contains("does not have the address"), "{reason}");
+        assert!(
+            reason.lacks_address && reason.description.contains("does not have the address"),
+            "{reason:?}"
+        );
     });
 }
 
@@ -277,7 +280,11 @@ async fn wait_for_taken(world: &World, expect: &[PortKey]) -> Vec<String> {
     let mut status = world.net().status();
     let changed = status.wait_for(|status| status.ports_taken.keys().eq(expect));
     let status = tokio::time::timeout(DEADLINE, changed).await.unwrap().unwrap();
-    status.ports_taken.values().cloned().collect()
+    status
+        .ports_taken
+        .values()
+        .map(|failure| failure.description.clone())
+        .collect()
 }
 
 #[test]

@@ -114,6 +114,7 @@ impl Proxy {
         let table = self.table();
         let mut problems: Vec<_> = table.pools.values().filter_map(|pool| pool.problem()).collect();
         problems.sort();
+        let (unreachable_services, problems) = problems.into_iter().unzip();
         let (mut waiting, mut request_micros) = (BTreeSet::new(), BTreeMap::new());
         for ((service, ..), pool) in &table.pools {
             waiting.extend((pool.held() > 0).then(|| service.clone()));
@@ -136,6 +137,7 @@ impl Proxy {
                 .collect(),
             responses: metrics::responses(&table),
             problems,
+            unreachable_services,
             canaries: table
                 .pools
                 .values()

@@ -203,7 +203,7 @@ impl Pool {
         ))
     }
 
-    pub(crate) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<(String, String)> {
         let members = lock(&self.members);
         let (name, port) = (&members.service.as_ref()?.name, self.port);
         members
@@ -217,7 +217,12 @@ impl Pool {
                     ""
                 }
             })
-            .map(|how| shoal_core::model::reason_texts::describe_unreachable(name, port) + how)
+            .map(|how| {
+                (
+                    name.clone(),
+                    shoal_core::model::reason_texts::describe_unreachable(name, port) + how,
+                )
+            })
     }
 
     pub(crate) fn held(&self) -> usize {

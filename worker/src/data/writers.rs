@@ -9,13 +9,21 @@ use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::Failure;
 use shoal_agent_runtime::{ContainerId, WritableMount};
 use shoal_core::data::volumes::{self, writers::Writer};
-use shoal_core::model::{DesiredState, RUN_OF, TaskId};
+use shoal_core::model::{DesiredState, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Decides whether containers may start. All task runners share it.
 #[derive(Debug, Default)]
 pub(crate) struct WriterGate(Mutex<GateState>);
+
+/// The reason why a container must not start yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriterObstacle {
+    pub message: String,
+    /// The task that writes to the same data, if it is known.
+    pub blocker: Option<TaskId>,
+}
 
 #[derive(Debug, Default)]
 struct GateState {
@@ -28,6 +36,7 @@ struct GateState {
 
 #[derive(Debug)]
 struct NamedWriter {
+    id: TaskId,
     name: String,
     writer: Writer,
 }
@@ -58,11 +67,14 @@ impl WriterGate {
         runtime: &impl TaskRuntime,
         task: &AssignedTask,
         container: &ContainerId,
-    ) -> Result<(), String> {
+    ) -> Result<(), WriterObstacle> {
         let obstacle = match self.find_blocker(runtime, task, container).await {
             Ok(None) => return Ok(()),
             Ok(Some(blocker)) => blocker,
-            Err(failure) => format!("cannot check for other writers of its data: {}", failure.message),
+            Err(failure) => WriterObstacle {
+                message: format!("cannot check for other writers of its data: {}", failure.message),
+                blocker: None,
+            },
         };
         self.state().claims.remove(container);
         Err(obstacle)
@@ -73,7 +85,7 @@ impl WriterGate {
         runtime: &impl TaskRuntime,
         task: &AssignedTask,
         container: &ContainerId,
-    ) -> Result<Option<String>, Failure> {
+    ) -> Result<Option<WriterObstacle>, Failure> {
         let request = self.state().claim(container);
         let existing = runtime.container_ids().await?;
         // The runner's copy of the task lacks later changes of its service.
@@ -141,12 +153,13 @@ impl GateState {
 impl NamedWriter {
     fn of(task: &AssignedTask) -> Self {
         Self {
-            // The managers look for the whole id, to stop a task whose data has been given away.
+            id: task.id.clone(),
+            // A manager of the previous release looks for the whole id in the message.
             name: format!("task {} ({})", task.name(), task.id),
             writer: Writer {
                 service: task.service.clone(),
                 slot: task.slot.clone(),
-                is_manual: task.own || task.service_labels.contains_key(RUN_OF),
+                is_manual: task.own || task.service_lifecycle.run_of.is_some(),
                 is_stopping: task.desired >= DesiredState::Shutdown,
                 limits: task.writer_limits.clone(),
             },
@@ -164,13 +177,16 @@ impl Rival {
                 .is_none_or(|task| candidate.conflicts_with(&wanted_target, &task.writer, &target))
     }
 
-    fn describe(&self, mount: &WritableMount) -> String {
+    fn describe(&self, mount: &WritableMount) -> WriterObstacle {
         let name = match &self.task {
             Some(task) => task.name.clone(),
             None => format!("container {:.12}", self.container.as_str()),
         };
         let source = mount.source.to_string_lossy();
-        format!("{name} still writes to {} {source}", volumes::noun(&source))
+        WriterObstacle {
+            message: format!("{name} still writes to {} {source}", volumes::noun(&source)),
+            blocker: self.task.as_ref().map(|task| task.id.clone()),
+        }
     }
 }
 

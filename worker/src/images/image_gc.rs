@@ -233,6 +233,7 @@ fn problem(runtime: &Runtime, limits: ImageLimits) -> NodeProblem {
              or use a larger disk"
         ),
         kind: None,
+        ..NodeProblem::default()
     }
 }
 

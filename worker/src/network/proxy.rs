@@ -134,11 +134,7 @@ async fn supervise(
         let status = processes.update(services, role, wishes.unwrap_or_default()).await;
         network.set_proxy_ports(processes.ports()).await;
         network.set_visited_ports(visited).await;
-        report(
-            &reports,
-            error.map_or_else(|| status.problems.join("; "), |error| error.to_string()),
-            &status,
-        );
+        report(&reports, error.map(|error| error.to_string()), &status);
         if let Some(Scrape { reply, .. }) = scrape.take() {
             drop(reply.send(status));
         }
@@ -169,15 +165,26 @@ fn visited_ports(ports: Option<[u16; 2]>, services: &RoutedServices, role: &Prox
 }
 
 /// Queues a report, unless both it and the previous one are empty.
-fn report(reports: &watch::Sender<v1::ProxyReport>, problem: String, status: &Status) {
+fn report(reports: &watch::Sender<v1::ProxyReport>, error: Option<String>, status: &Status) {
     let canaries = status.canaries.iter().map(|count| v1::CanaryCount {
         service: count.service.to_string(),
         since: count.since.0,
         requests: count.requests,
         errors: count.errors,
     });
+    let mut unreachable = Vec::new();
+    if error.is_none() {
+        let pairs = status
+            .unreachable_services
+            .iter()
+            .cloned()
+            .zip(status.problems.iter().cloned());
+        unreachable
+            .extend(pairs.map(|(service, description)| v1::UnreachableService { service, description }));
+    }
     let report = v1::ProxyReport {
-        problem,
+        problem: error.unwrap_or_else(|| status.problems.join("; ")),
+        unreachable,
         canaries: canaries.collect(),
         waiting: status.waiting.iter().map(ToString::to_string).collect(),
     };

@@ -7,12 +7,14 @@ use super::translation::protocol;
 use crate::tasks::assignment::AssignedTask;
 use shoal_agent_runtime::{HostProblem, Runtime};
 use shoal_core::model::{
-    NodeCondition, NodeDescription, NodeEncryption, NodeProblem, NodeProblemKind, PathFault, PublicKey,
-    reason_texts::MISSING_CONTROLLERS,
+    NodeCondition, NodeDescription, NodeEncryption, NodeProblem, NodeProblemKind, PathFault, Protocol,
+    PublicKey,
+    reason_texts::{MISSING_CONTROLLERS, UNPUBLISHED_PORT},
 };
 use shoal_core::plan::devices::is_device_name;
 use shoal_core::request::validate::{MAX_DEVICES, MAX_PATHS};
-use shoal_overlay_net::desired::PortKey;
+use shoal_overlay_net::desired::{self, PortKey};
+use shoal_overlay_net::message::BindFailure;
 use shoal_overlay_net::wireguard::Kind;
 use shoal_overlay_net::{Defect, Effect, HostRoute, NetStatus, Problem};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,17 +37,21 @@ const MAX_PROBLEMS: usize = 32;
 
 /// Published ports on this node that other processes hold, with a description of each conflict.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PortConflicts(BTreeMap<PortKey, String>);
+pub(crate) struct PortConflicts(BTreeMap<PortKey, BindFailure>);
 
 impl PortConflicts {
     #[cfg(test)]
     pub(crate) fn tcp(port: u16, reason: &str) -> Self {
         let key = PortKey {
-            protocol: shoal_overlay_net::desired::Protocol::Tcp,
+            protocol: desired::Protocol::Tcp,
             address: None,
             port,
         };
-        Self(BTreeMap::from([(key, reason.to_owned())]))
+        let failure = BindFailure {
+            description: reason.to_owned(),
+            lacks_address: false,
+        };
+        Self(BTreeMap::from([(key, failure)]))
     }
 
     /// Returns a message about the task's first port that could not be published.
@@ -59,21 +65,29 @@ impl PortConflicts {
                 address: port.host_ip,
                 port: port.published,
             };
-            self.0.get(&key).map(|reason| unpublished(reason))
+            self.0.get(&key).map(unpublished)
         })
     }
 }
 
-/// Formats a port conflict. `reason` names the port.
-fn unpublished(reason: &str) -> String {
-    NodeProblem::unpublished_port(reason).what
+fn unpublished(failure: &BindFailure) -> String {
+    format!("{UNPUBLISHED_PORT}{}", failure.description)
 }
 
 /// Returns the port conflicts as problems of the node. A port for an address that only some hosts have is no conflict.
 fn port_problems(status: &NetStatus) -> impl Iterator<Item = NodeProblem> {
-    let reasons = status.ports_taken.values();
-    let conflicts = reasons.filter(|reason| !reason.contains("does not have the address"));
-    conflicts.map(|reason| NodeProblem::unpublished_port(reason))
+    let conflicts = status
+        .ports_taken
+        .iter()
+        .filter(|(_, failure)| !failure.lacks_address);
+    conflicts.map(|(key, failure)| {
+        let protocol = match key.protocol {
+            desired::Protocol::Tcp => Protocol::Tcp,
+            desired::Protocol::Udp => Protocol::Udp,
+            desired::Protocol::Sctp => Protocol::Sctp,
+        };
+        NodeProblem::unpublished_port(key.address, key.port, protocol, &failure.description)
+    })
 }
 
 /// The host's problems and devices.
@@ -122,6 +136,7 @@ pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
         what: description,
         remedy,
         kind: None,
+        ..NodeProblem::default()
     });
     let missing = MISSING_CONTROLLERS
         .into_iter()
@@ -135,6 +150,7 @@ pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
             ),
         },
         kind: Some(kind),
+        ..NodeProblem::default()
     });
     problems
         .chain(unenforced)
@@ -287,6 +303,9 @@ pub(crate) fn node_problem(problem: &Problem) -> NodeProblem {
             Effect::Distance => Some(NodeProblemKind::DistantPeer),
             Effect::NoIpv6 => Some(NodeProblemKind::NoIpv6),
         },
+        peer: problem.peer,
+        peer_may_be_dead: problem.peer_may_be_dead,
+        ..NodeProblem::default()
     }
 }
 
@@ -295,7 +314,7 @@ pub(crate) fn warning_lines(host: &[NodeProblem], status: &NetStatus) -> Vec<Str
     let network_problems = problems(status);
     let problems = host.iter().chain(&network_problems);
     let problems = problems.map(|problem| format!("{}; try: {}", problem.what, problem.remedy));
-    let ports = status.ports_taken.values().map(|reason| unpublished(reason));
+    let ports = status.ports_taken.values().map(unpublished);
     let lost = status.lost.iter();
     let lost = lost.map(|(id, reason)| format!("the container {id} is not in its networks: {reason}"));
     problems.chain(ports).chain(lost).collect()
@@ -305,7 +324,7 @@ pub(crate) fn warning_lines(host: &[NodeProblem], status: &NetStatus) -> Vec<Str
 mod tests {
     use super::*;
     use crate::testing::linked;
-    use shoal_core::model::{PortMode, Protocol, PublishedPort};
+    use shoal_core::model::{PortMode, PublishedPort};
     use shoal_overlay_net::NamesState;
 
     fn status() -> NetStatus {
@@ -319,6 +338,8 @@ mod tests {
                 description: "a firewall drops".to_owned(),
                 remedy: "nft insert".to_owned(),
                 effect: Effect::Blocking,
+                peer: None,
+                peer_may_be_dead: false,
             }],
             ..NetStatus::default()
         }
@@ -331,6 +352,8 @@ mod tests {
             description: format!("containers have no names: {why}"),
             remedy: "look into the log".to_owned(),
             effect: Effect::Blocking,
+            peer: None,
+            peer_may_be_dead: false,
         });
         status.names = NamesState::Down { reason: why };
     }
@@ -340,6 +363,7 @@ mod tests {
             what: "containers run without a profile".to_owned(),
             remedy: "install apparmor".to_owned(),
             kind: None,
+            ..NodeProblem::default()
         }
     }
 
@@ -405,7 +429,7 @@ mod tests {
         assert_eq!(described.borrow_and_update().problems.len(), 3);
         assert_eq!(
             described.borrow().problems[2],
-            NodeProblem::unpublished_port("nginx")
+            NodeProblem::unpublished_port(None, 80, Protocol::Tcp, "nginx")
         );
         host.send_replace(HostState {
             problems: vec![unconfined()],

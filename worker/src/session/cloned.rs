@@ -3,9 +3,7 @@
 //! If it kept trying, it would take the original's place at that one's next reboot, with outdated volumes.
 
 use super::{Contact, SessionContext, handle_removal, keep_open};
-use crate::session::membership::Membership;
 use crate::tasks::task::Connectivity;
-use shoal_core::store::node_identity::CLONED;
 use std::path::PathBuf;
 use tokio::sync::watch;
 
@@ -17,10 +15,10 @@ pub(crate) async fn keep_open_unless_cloned(
 ) {
     let mut reason = tokio::fs::read_to_string(&marker).await.unwrap_or_default();
     if reason.is_empty() {
-        reason = tokio::select! {
-            () = keep_open(context.clone(), link.clone()) => return,
-            Some(reason) = refusal(context.membership.subscribe()) => reason,
+        let Some(refusal) = keep_open(context.clone(), link.clone()).await else {
+            return;
         };
+        reason = refusal;
         if let Err(error) = tokio::fs::write(&marker, &reason).await {
             tracing::warn!(%error, "cannot record that this machine is a clone");
         }
@@ -39,15 +37,4 @@ pub(crate) async fn keep_open_unless_cloned(
         .wait_for(|it| *it == super::LeaveState::Goodbye)
         .await
         .map(drop);
-}
-
-async fn refusal(mut membership: watch::Receiver<Membership>) -> Option<String> {
-    loop {
-        membership.changed().await.ok()?;
-        if let Membership::Removed { reason } = &*membership.borrow()
-            && reason.starts_with(CLONED)
-        {
-            return Some(reason.clone());
-        }
-    }
 }

@@ -18,6 +18,7 @@ use shoal_api::limits::{API_VERSION, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, session_down::Down, session_up::Up};
 use shoal_core::model::TaskId;
 use shoal_core::plan::upgrade;
+use shoal_core::request::rejection::RejectionSubject;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,6 +59,8 @@ pub(super) enum SessionOutcome {
     Broken(String),
     Ended(String),
     Removed(String),
+    /// A manager has refused this machine, because it has the identity of a running node.
+    Cloned(String),
 }
 
 /// Notifies the managers once that this daemon has started. On failure, the next session retries.
@@ -516,6 +519,9 @@ async fn send(up: &mpsc::Sender<v1::SessionUp>, message: Up) -> Result<(), Sessi
 fn outcome_from_status(status: &tonic::Status) -> SessionOutcome {
     let details = error_details(status);
     match details.code() {
+        v1::ErrorCode::Forbidden if details.subject(RejectionSubject::CLONE).is_some() => {
+            SessionOutcome::Cloned(details.message)
+        }
         v1::ErrorCode::Forbidden => SessionOutcome::Removed(details.message),
         _ => SessionOutcome::Broken(details.message),
     }

@@ -50,6 +50,7 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         service_name: assignment.service_name,
         stack_name: assignment.stack_name,
         service_labels: assignment.service_labels,
+        service_lifecycle: assignment.service_lifecycle,
         slot: task.slot,
         desired: task.desired,
         spec: assignment.spec,
@@ -89,6 +90,7 @@ pub(crate) fn report(posted: &PostedReport) -> TaskReport {
         since: Timestamp::ZERO,
         detail: report.message.clone(),
         cause: None,
+        blocker: report.blocker.clone(),
     });
     TaskReport {
         task: posted.task.id.clone(),

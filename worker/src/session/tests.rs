@@ -131,7 +131,7 @@ async fn rig_with(
         start_reported: Arc::default(),
         resume: watch::Sender::default(),
     };
-    spawn(Box::pin(keep_open(parts, link)));
+    spawn(Box::pin(async { drop(keep_open(parts, link).await) }));
     Rig {
         sessions: accepted,
         board,

@@ -13,6 +13,7 @@ use shoal_core::model::{
     kept_files,
 };
 use shoal_core::plan::dispatcher::TablesDiff;
+use shoal_core::{model::ServiceLifecycle, store::format::labels::Labelled};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub struct AssignedTask {
     pub service_name: String,
     pub stack_name: String,
     pub service_labels: Labels,
+    #[serde(default)]
+    pub service_lifecycle: ServiceLifecycle,
     pub slot: Slot,
     pub desired: DesiredState,
     pub spec: TaskSpec,
@@ -61,6 +64,19 @@ pub struct AssignedTask {
     pub hold: Duration,
     /// The task's progress as known to the managers when they sent the assignment.
     pub known: TaskProgress,
+}
+
+/// The previous release reads a stored task's modes from its labels.
+impl Labelled for AssignedTask {
+    fn encode_labels(&mut self) {
+        std::mem::take(&mut self.service_lifecycle).encode(&mut self.service_labels);
+        self.spec.container.encode_labels();
+    }
+
+    fn decode_labels(&mut self) {
+        self.service_lifecycle = ServiceLifecycle::decode(&mut self.service_labels);
+        self.spec.container.decode_labels();
+    }
 }
 
 fn stored_by_earlier_release() -> bool {

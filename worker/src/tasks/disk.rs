@@ -14,6 +14,7 @@ use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{TaskId, WallTime};
 use shoal_core::plan::dispatcher::{NetworkTables, TablesDiff};
 use shoal_core::request::stored_end_reason;
+use shoal_core::store::format::labels::Labelled as _;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, oneshot};
@@ -183,8 +184,9 @@ impl Disk {
             put(Tree::Meta, "boot", &boot),
         ];
         for id in &touched.put {
-            if let Some(task) = set.tasks.get(id) {
-                ops.push(put(Tree::Tasks, id.as_str(), task));
+            if let Some(mut task) = set.tasks.get(id).cloned() {
+                task.encode_labels();
+                ops.push(put(Tree::Tasks, id.as_str(), &task));
             }
         }
         ops.extend(touched.removed.iter().map(|id| remove(Tree::Tasks, id.as_str())));
@@ -319,7 +321,8 @@ fn read(path: &Path, trees: &[sled::Tree]) -> Result<StoredState, DiskError> {
         meta.flush().map_err(fail)?;
     }
     let at: Position = read_one(path, meta, "position")?.unwrap_or_default();
-    let tasks: BTreeMap<TaskId, AssignedTask> = read_all(path, tasks, "tasks")?;
+    let mut tasks: BTreeMap<TaskId, AssignedTask> = read_all(path, tasks, "tasks")?;
+    tasks.values_mut().for_each(AssignedTask::decode_labels);
     let mut reports: BTreeMap<TaskId, Report> = read_all(path, reports, "reports")?;
     for report in reports.values_mut().filter(|report| report.reason.is_none()) {
         report.reason = stored_end_reason(report.state, &report.message, report.error.as_deref());

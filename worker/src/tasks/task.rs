@@ -435,6 +435,9 @@ impl TaskMachine {
         }
         message.clone_into(&mut self.report.message);
         self.report.wait = wait;
+        if wait != Some(WaitCode::OldTaskStopping) {
+            self.report.blocker = None;
+        }
         self.report.reason = reason;
         self.post(false);
     }

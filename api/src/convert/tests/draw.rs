@@ -14,18 +14,19 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use shoal_core::{
     model::{
         AddressPools, Availability, BlockIo, Bytes, CdiDevices, CgroupSettings, Cluster, ClusterId,
-        ClusterSpec, ClusterStatus, Completion, ConsoleSize, ContainerSpec, CpuNanos, DataId, DataRecord,
-        Dependency, DesiredState, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction, GenericAmount,
-        GpuChoice, GpuRequest, HealthCheck, HealthTest, Hook, HostPath, IdGen, IpcMode, JoinTokens, Limits,
-        LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse, Node, NodeCondition,
-        NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeProblemKind, NodeSpec, NodeState,
-        NodeStatus, Outcome, PathFault, Placement, Platform, PortMode, Preference, PreviousSpec, Propagation,
-        Protocol, PublishedPort, Quota, Removal, RequestId, Resources, RestartCondition, RestartHistory,
-        RestartPolicy, Revision, RevisionKey, Role, RollbackOrigin, Sandbox, Service, ServiceEndpoint,
-        ServiceId, ServiceSpec, Slot, Stack, StackId, StackNetwork, StackSpec, StandaloneSpec,
-        StartCondition, StopOptions, Task, TaskId, TaskReason, TaskSpec, TaskState, TaskStatus, Timestamp,
-        Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, UsedData, UserNamespace,
-        UserNamespaceSupport, Version, VolumeDriver, VolumeNode, Wait, WaitCause, WaitCode, WallTime,
+        ClusterSpec, ClusterStatus, Completion, ConsoleSize, ContainerLifecycle, ContainerSpec, CpuNanos,
+        DataId, DataRecord, Dependency, DesiredState, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction,
+        GenericAmount, GpuChoice, GpuRequest, HealthCheck, HealthTest, Hook, HostPath, IdGen, IpcMode,
+        JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse,
+        Node, NodeCondition, NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeProblemKind, NodeSpec,
+        NodeState, NodeStatus, Outcome, PathFault, Placement, Platform, PortMode, Preference, PreviousSpec,
+        Propagation, Protocol, PublishedPort, Quota, Removal, RequestId, Resources, RestartCondition,
+        RestartHistory, RestartPolicy, Revision, RevisionKey, Role, RollbackOrigin, Sandbox, Service,
+        ServiceEndpoint, ServiceId, ServiceLifecycle, ServiceSpec, Slot, Stack, StackId, StackNetwork,
+        StackSpec, StandaloneSpec, StartCondition, StopOptions, Task, TaskId, TaskReason, TaskSpec,
+        TaskState, TaskStatus, Timestamp, Ulimit, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
+        UsedData, UserNamespace, UserNamespaceSupport, Version, VolumeDriver, VolumeNode, Wait, WaitCause,
+        WaitCode, WallTime,
     },
     plan::dispatcher::{TaskAssignment, TaskReport},
     store::{Change, DigestCheck, ENTRY_VERSION, Entry, Object, RequestOutcome, StoreExport},
@@ -166,6 +167,7 @@ impl ValueGen {
                 dashboard_host: self.text(),
                 default_pids_limit: self.maybe(Self::number),
                 operator_userns: self.flag(),
+                is_implicit: self.flag(),
             },
             status: ClusterStatus {
                 root_certificate: self.text(),
@@ -280,6 +282,7 @@ impl ValueGen {
                 user_namespaces: d.maybe(|d| UserNamespaceSupport {
                     obstacle: d.maybe(Self::text),
                 }),
+                upgraded_at: d.maybe(Self::timestamp),
             }),
             status: NodeStatus {
                 state: self.pick(&[NodeState::Unknown, NodeState::Ready, NodeState::Down]),
@@ -287,6 +290,7 @@ impl ValueGen {
                 since: self.wall(),
                 at: self.timestamp(),
                 avoided: self.flag(),
+                awaits_managers: self.flag(),
             },
             manager: self.maybe(|d| ManagerStatus {
                 raft_id: d.number(),
@@ -449,6 +453,10 @@ impl ValueGen {
             console_size: self.maybe(Self::console_size),
             literal: self.flag(),
             probe: self.maybe(Self::probe),
+            lifecycle: ContainerLifecycle {
+                kept_files: self.maybe(Self::text),
+                awaits_client: self.flag(),
+            },
         }
     }
 
@@ -610,6 +618,7 @@ impl ValueGen {
             docker_spec: self.text(),
             routing: self.routing(),
             automation: self.automation(),
+            lifecycle: self.lifecycle(),
         }
     }
 
@@ -644,6 +653,7 @@ impl ValueGen {
                 canary: d.maybe(Self::canary_status),
                 moved_routes: d.list(Self::route),
                 rollback_origin: d.maybe(|d| d.pick(&[RollbackOrigin::User, RollbackOrigin::Updater])),
+                blocked: d.maybe(Self::text),
             }),
             payloads: self.list(Self::payload_key),
             awaits_dependencies: self.flag(),
@@ -679,6 +689,7 @@ impl ValueGen {
             rollback: spec.rollback,
             docker_spec: spec.docker_spec,
             publish_from: spec.routing.publish_from,
+            lifecycle: spec.lifecycle,
         }
     }
 
@@ -729,11 +740,25 @@ impl ValueGen {
         ])
     }
 
+    fn lifecycle(&mut self) -> ServiceLifecycle {
+        ServiceLifecycle {
+            stopped_replicas: self.maybe(Self::number_u32),
+            finishes: self.flag(),
+            run_of: self.maybe(Self::text),
+            hook_of: self.maybe(Self::text),
+            is_removed_at_end: self.flag(),
+        }
+    }
+
     fn node_problem(&mut self) -> NodeProblem {
         NodeProblem {
             what: self.text(),
             remedy: self.text(),
             kind: self.maybe(|d| d.pick(&[NodeProblemKind::UnpublishedPort, NodeProblemKind::DistantPeer])),
+            condition: self.maybe(|d| d.pick(&NodeCondition::ALL)),
+            port: self.ports().pop(),
+            peer: self.maybe(|d| std::net::Ipv4Addr::from(d.number_u32()).into()),
+            peer_may_be_dead: self.flag(),
         }
     }
 
@@ -742,7 +767,9 @@ impl ValueGen {
             code: self.pick(&WaitCode::ALL),
             since: self.timestamp(),
             detail: self.text(),
-            cause: self.maybe(|d| d.pick(&[WaitCause::NodeLost, WaitCause::ScaledToZero])),
+            cause: self
+                .maybe(|d| d.pick(&[WaitCause::NodeLost, WaitCause::ScaledToZero, WaitCause::Replaced])),
+            blocker: self.maybe(Self::task_id),
         }
     }
 
@@ -881,6 +908,7 @@ impl ValueGen {
                 is_single: self.flag(),
                 stops_first: self.flag(),
             },
+            service_lifecycle: self.lifecycle(),
         }
     }
 

@@ -7,6 +7,7 @@ use super::draw::ValueGen;
 use crate::v1;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, ReflectMessage as _, Value};
+use shoal_core::store::Object;
 use shoal_core::store::format::{self, PREVIOUS_RELEASE};
 use std::collections::BTreeSet;
 
@@ -55,6 +56,36 @@ impl Released {
         }
     }
 
+    /// Removes the fields and enum values that the release lacks, as it does when it stores the message.
+    fn drop_unknown(&self, message: &mut DynamicMessage) {
+        let descriptor = message.descriptor();
+        for field in descriptor.fields() {
+            let is_known = self
+                .0
+                .contains(&format!("{}.{}", descriptor.name(), field.number()));
+            let is_new_value = match (field.kind(), message.get_field(&field).as_enum_number()) {
+                (Kind::Enum(values), Some(number)) => {
+                    !self.0.contains(&format!("{}.{number}", values.name()))
+                }
+                _ => false,
+            };
+            if !is_known || is_new_value {
+                message.clear_field(&field);
+            }
+        }
+        for (_, value) in message.fields_mut() {
+            let values = match value {
+                Value::List(items) => Vec::from_iter(items),
+                Value::Map(items) => Vec::from_iter(items.values_mut()),
+                single => vec![single],
+            };
+            values
+                .into_iter()
+                .filter_map(Value::as_message_mut)
+                .for_each(|inner| self.drop_unknown(inner));
+        }
+    }
+
     /// Collects all fields and enum values that were added to a stored message since the release.
     fn added_to(&self, message: &MessageDescriptor, found: &mut BTreeSet<String>) {
         for field in message.fields() {
@@ -78,14 +109,9 @@ impl Released {
 fn the_last_release_can_store_every_object_that_passes_the_checks() {
     let (released, pool) = (Released::load(), DescriptorPool::decode(v1::DESCRIPTORS).unwrap());
     let descriptor = pool.get_message_by_name("shoal.v1.Object").unwrap();
-    let unknown = |object| {
+    let encode = |object| {
         let bytes = v1::Object::from(object).encode_to_vec();
-        let mut found = BTreeSet::new();
-        released.unknown_in(
-            &DynamicMessage::decode(descriptor.clone(), bytes.as_slice()).unwrap(),
-            &mut found,
-        );
-        found
+        DynamicMessage::decode(descriptor.clone(), bytes.as_slice()).unwrap()
     };
     let mut generated = BTreeSet::new();
     for (seed, object) in (0..SEEDS).flat_map(|seed| {
@@ -94,11 +120,17 @@ fn the_last_release_can_store_every_object_that_passes_the_checks() {
             .into_iter()
             .map(move |it| (seed, it))
     }) {
-        generated.extend(unknown(object.clone()));
+        released.unknown_in(&encode(object.clone()), &mut generated);
         let reduced = format::reduce(object, PREVIOUS_RELEASE);
         let is_rejected = format::required(&reduced) > PREVIOUS_RELEASE;
-        let (key, left) = (reduced.key(), unknown(reduced));
-        assert_eq!(is_rejected, !left.is_empty(), "seed {seed}: {key:?} has {left:?}");
+        let mut message = encode(reduced.clone());
+        released.drop_unknown(&mut message);
+        let stored = Object::try_from(message.transcode_to::<v1::Object>().unwrap());
+        assert_eq!(
+            is_rejected,
+            stored.as_ref() != Ok(&reduced),
+            "seed {seed}: {reduced:?} became {stored:?}"
+        );
     }
     let mut added = BTreeSet::new();
     released.added_to(&descriptor, &mut added);

@@ -64,7 +64,7 @@ async fn check(client: &Client, is_warning: fn(Option<NodeProblemKind>) -> bool)
     let checked = responses.into_iter().map(|(node, response)| {
         let mut faults = match response {
             Ok(mut response) => {
-                let kind = |problem: &v1::NodeProblem| NodeProblem::from(problem.clone()).kind;
+                let kind = |problem: &v1::NodeProblem| NodeProblem::try_from(problem.clone()).ok()?.kind;
                 for problem in response
                     .problems
                     .extract_if(.., |problem| is_warning(kind(problem)))

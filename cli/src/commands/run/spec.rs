@@ -13,8 +13,7 @@ use crate::{
 };
 use shoal_core::model::syntax::{RestartError, RestartMode, parse_restart, parse_tmpfs};
 use shoal_core::model::{
-    Bytes, CpuNanos, EndpointMode, Mode, Mount, MountSource, REMOVE_AT_END, RestartPolicy, ServiceSpec,
-    TaskSpec,
+    Bytes, CpuNanos, EndpointMode, Mode, Mount, MountSource, RestartPolicy, ServiceSpec, TaskSpec,
 };
 use std::{
     collections::BTreeMap,
@@ -192,7 +191,7 @@ pub(super) fn build_spec(args: CreateArgs, env: BTreeMap<String, String>) -> Res
     container.stop_signal = args.stop_signal;
     container.stop_grace = args.stop_timeout.map(Duration::from_secs);
     if args.rm {
-        spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+        spec.lifecycle.is_removed_at_end = true;
     }
     Ok(spec)
 }
@@ -257,7 +256,7 @@ mod tests {
         assert_eq!(spec.mode, Mode::Replicated { replicas: 1 });
         assert_eq!(spec.task.restart.condition, RestartCondition::None);
         assert!(container.tty && container.stdin_open);
-        assert!(spec.labels.contains_key(REMOVE_AT_END));
+        assert!(spec.lifecycle.is_removed_at_end);
         assert_eq!(
             container.args,
             Some(["sh", "-c", "ls"].map(str::to_owned).to_vec())

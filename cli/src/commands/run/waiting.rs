@@ -85,6 +85,7 @@ mod tests {
             since: Timestamp(0),
             detail: detail.to_owned(),
             cause: None,
+            blocker: None,
         })
     }
 

@@ -54,7 +54,7 @@ pub(crate) fn matches(summary: &Summary, key: &str, value: &str) -> bool {
     let service = &summary.service;
     match key {
         "id" => service.id.as_str().starts_with(value),
-        "label" => label_matches(&service.spec.labels, value),
+        "label" => label_matches(&service.spec.shown_labels(), value),
         // The filter uses the spelling of `--mode`: `replicated-job`.
         "mode" => mode_name(&service.spec.mode).replace(' ', "-") == value,
         "stack" => summary.stack == value,

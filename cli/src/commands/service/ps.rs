@@ -101,7 +101,7 @@ impl TaskListArgs {
         if !self.filter.values("label").is_empty() {
             let services = list_services(connection, String::new()).await?.into_iter();
             labels.extend(
-                services.map(|summary| (summary.service.id.clone(), summary.service.spec.labels.clone())),
+                services.map(|summary| (summary.service.id.clone(), summary.service.spec.shown_labels())),
             );
         }
         tasks.retain(|summary| {

@@ -3,10 +3,7 @@
 use super::destination::FOLDER_LABEL;
 use crate::view::service::Summary;
 use shoal_compose::Loaded;
-use shoal_core::model::{
-    FINISHES, FailureAction, NetworkMode, RestartCondition, ServiceSpec, StackSpec, UpdateConfig,
-    kept_files::KEEPS_FILES,
-};
+use shoal_core::model::{FailureAction, NetworkMode, RestartCondition, ServiceSpec, StackSpec, UpdateConfig};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The name under which Docker Desktop's containers reach their host.
@@ -32,14 +29,14 @@ pub(super) fn by_short_name(services: Vec<Summary>) -> Deployed {
 pub(super) fn set_restart_default(spec: &mut StackSpec, loaded: &Loaded, deployed: &Deployed, is_up: bool) {
     for (name, service) in &mut spec.services {
         let old = deployed.get(name);
-        let is_marked = old.is_some_and(|old| old.service.spec.labels.contains_key(FINISHES));
+        let is_marked = old.is_some_and(|old| old.service.spec.lifecycle.finishes);
         let is_new = is_up && old.is_none_or(|old| old.running == 0 && old.desired > 0);
         let is_default = !loaded.with_restart.contains(name)
             && !service.mode.is_job()
             && service.task.restart.condition == RestartCondition::Any;
         if is_default && (is_marked || is_new) {
             service.task.restart.condition = RestartCondition::OnFailure;
-            service.labels.insert(FINISHES.to_owned(), "true".to_owned());
+            service.lifecycle.finishes = true;
         }
     }
 }
@@ -72,14 +69,10 @@ pub(super) fn adapt_for_development(
         if service.automation.schedule.is_none() {
             let old = deployed
                 .get(name)
-                .and_then(|old| old.service.spec.task.container.labels.get(KEEPS_FILES));
+                .and_then(|old| old.service.spec.task.container.lifecycle.kept_files.as_ref());
             let generation = old.and_then(|text| text.parse::<u64>().ok());
             let generation = generation.map_or(1, |number| number.saturating_add(renews(name).into()));
-            service
-                .task
-                .container
-                .labels
-                .insert(KEEPS_FILES.to_owned(), generation.to_string());
+            service.task.container.lifecycle.kept_files = Some(generation.to_string());
         }
     }
 }

@@ -11,8 +11,7 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
-use shoal_core::model::{RUN_OF, Service};
-use std::net::SocketAddr;
+use shoal_core::model::Service;
 
 /// Tells apart local projects whose folders have the same name.
 pub(super) const FOLDER_LABEL: &str = "shoal.project.source";
@@ -153,7 +152,7 @@ impl Destination {
             } else {
                 names.iter().any(|named| named == name)
             };
-            is_chosen && !service.spec.labels.contains_key(RUN_OF)
+            is_chosen && service.spec.lifecycle.run_of.is_none()
         });
         Ok(services)
     }
@@ -195,8 +194,5 @@ async fn is_dev(connection: &Connection) -> Result<bool> {
         return Ok(false);
     }
     let status = connection.bootstrap().status(v1::StatusRequest {}).await;
-    let address = status.map_err(rpc_error)?.into_inner().listen_address;
-    Ok(address
-        .parse()
-        .is_ok_and(|address: SocketAddr| address.ip().is_loopback()))
+    Ok(status.map_err(rpc_error)?.get_ref().runs_development_cluster())
 }

@@ -16,7 +16,7 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use shoal_api::v1;
 use shoal_compose::Loaded;
-use shoal_core::model::{AWAITS_CLIENT, MountSource, RUN_OF, Service, ServiceSpec, kept_files};
+use shoal_core::model::{MountSource, Service, ServiceSpec, kept_files};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -177,10 +177,10 @@ async fn choose(
     let removes_orphans = options.remove_orphans || declared.iter().any(|declared| declared.removes_orphans);
     Ok(all
         .into_iter()
-        .partition(|service| match service.spec.labels.get(RUN_OF) {
+        .partition(|service| match service.spec.lifecycle.run_of.as_ref() {
             // The container of a detached `run` has files of its own, so Compose removes it only as an orphan.
             Some(origin) => {
-                let is_detached = !service.spec.task.container.labels.contains_key(AWAITS_CLIENT);
+                let is_detached = !service.spec.task.container.lifecycle.awaits_client;
                 (removes_orphans || !is_detached) && (options.services.is_empty() || names.contains(origin))
             }
             None => names.contains(&service.spec.name) || (removes_orphans && is_orphan(service)),

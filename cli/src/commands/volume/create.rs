@@ -49,9 +49,11 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
     if !args.backup.is_empty() {
         // Store the settings first, so that invalid ones leave no volume behind.
         let settings = args.backup.settings(&connection, &request.name).await?;
-        let mut found = update::save(&connection, &request.name, settings).await?;
-        found.retain(|text| !text.starts_with(review::data::UNKNOWN_VOLUME));
-        print_warnings(&found);
+        let settings = v1::SetVolumeSettingsRequest {
+            creates_volume: true,
+            ..settings
+        };
+        print_warnings(&update::save(&connection, &request.name, settings).await?);
     }
     let response = connection.local().volume_create(request).await;
     let response = response.map_err(rpc_error)?.into_inner();

@@ -3,7 +3,7 @@
 use super::{SNAPSHOT_END, World};
 use crate::progress::{Outcome, Progress, WatchEvent};
 use shoal_core::model::{
-    DesiredState, REMOVE_AT_END, RestartCondition, TaskState, Timestamp, UpdateState, UpdateStatus, WallTime,
+    DesiredState, RestartCondition, TaskState, Timestamp, UpdateState, UpdateStatus, WallTime,
 };
 
 #[test]
@@ -14,8 +14,7 @@ fn removed_service_fails_unless_it_removes_itself() {
     for (removes_itself, expected) in [(false, failed), (true, Some(Outcome::Converged))] {
         for during_reconnect in [false, true] {
             let mut world = World::new(1);
-            let label = removes_itself.then(|| (REMOVE_AT_END.to_owned(), String::new()));
-            world.service.spec.labels.extend(label);
+            world.service.spec.lifecycle.is_removed_at_end = removes_itself;
             world.send_service();
             let events = match during_reconnect {
                 true => vec![WatchEvent::Reset, SNAPSHOT_END],
@@ -76,6 +75,7 @@ fn a_rollback_that_ends_before_the_watch_begins_is_a_failure() {
         canary: None,
         moved_routes: Vec::new(),
         rollback_origin: None,
+        blocked: None,
     });
     world.send_service();
     world.progress.handle(SNAPSHOT_END, world.clock);

@@ -230,6 +230,7 @@ mod tests {
                 what: "nothing goes through to the node 192.0.2.1".to_owned(),
                 remedy: "open the port".to_owned(),
                 kind: 0,
+                ..Default::default()
             }],
             addresses: Vec::new(),
         };

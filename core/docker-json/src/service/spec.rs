@@ -11,6 +11,7 @@ use shoal_core::model::{
     EndpointMode, Labels, Mode, PayloadKey, PublishedPort, ResolvedNetworkUse, STACK_LABEL, Service,
     ServiceSpec, UpdateConfig,
 };
+use shoal_core::store::format::labels::Labelled as _;
 use std::collections::BTreeMap;
 
 /// Writes a service's spec, with the IDs to which its networks, secrets and configs were resolved.
@@ -32,7 +33,7 @@ pub(crate) fn write_resolved(
 ) -> Value {
     let ServiceSpec {
         name,
-        labels,
+        labels: _,
         task,
         mode,
         ports,
@@ -48,10 +49,11 @@ pub(crate) fn write_resolved(
         routing: _,
         // Written by `automation::add`.
         automation: _,
+        lifecycle: _,
     } = spec;
     let mut object = json!({
         "Name": name,
-        "Labels": dialect.labels(labels, stack),
+        "Labels": dialect.labels(&spec.shown_labels(), stack),
         "TaskTemplate": template::write(task, networks, payloads, dialect),
         "Mode": write_mode(*mode),
         "EndpointSpec": write_endpoint(*endpoint_mode, ports, dialect),
@@ -90,7 +92,7 @@ pub fn read(mut fields: Fields, network_names: &BTreeMap<String, String>) -> Res
         // Swarm never uses this for a job.
         fields.ignore(&["RollbackConfig"]);
     }
-    let spec = ServiceSpec {
+    let mut spec = ServiceSpec {
         name: fields.take("Name")?,
         labels,
         task,
@@ -104,7 +106,9 @@ pub fn read(mut fields: Fields, network_names: &BTreeMap<String, String>) -> Res
         docker_spec: String::new(),
         routing: Default::default(),
         automation: Default::default(),
+        lifecycle: Default::default(),
     };
+    spec.decode_labels();
     fields.finish()?;
     Ok(spec)
 }

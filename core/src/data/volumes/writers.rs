@@ -5,8 +5,8 @@
 
 use crate::{
     model::{
-        ContainerSpec, DesiredState, Mode, Mount, MountSource, Service, ServiceId, Slot, Task, TaskState,
-        UpdateOrder, VolumeDriver, WaitCode,
+        ContainerSpec, DesiredState, Mode, Mount, MountSource, Service, ServiceId, Slot, Task, TaskId,
+        TaskState, UpdateOrder, VolumeDriver,
     },
     plan::updater,
     store::StoreView,
@@ -129,14 +129,14 @@ pub(crate) fn affects_limits(sides: [Option<&Service>; 2]) -> bool {
     sides[0].map(inputs) != sides[1].map(inputs)
 }
 
-/// Returns the message with which the task's node holds it back because of another writer.
-pub(crate) fn blockage(task: &Task) -> Option<&str> {
+/// Returns the writer because of which the task's node holds it back.
+pub(crate) fn blocker(task: &Task) -> Option<&TaskId> {
     let may_start = task.desired == DesiredState::Running && task.status.state == TaskState::Ready;
-    let wait = task
-        .wait
-        .as_ref()
-        .filter(|wait| may_start && wait.code == WaitCode::OldTaskStopping)?;
-    Some(&wait.detail)
+    if may_start {
+        task.wait.as_ref()?.blocker.as_ref()
+    } else {
+        None
+    }
 }
 
 /// Returns whether the task's service has given up data that another task on the node is waiting for. The task must then
@@ -151,10 +151,9 @@ pub(crate) fn blocks_new_owner(view: &StoreView, task: &Task) -> bool {
     if is_current(task) || WriterLimits::of(view, service, task).undeclared.is_empty() {
         return false;
     }
-    // Only the node knows which mounts have the same data. Its message has the id of the blocking task.
+    // Only the node knows which mounts have the same data.
     let mut neighbours = task.node.iter().flat_map(|node| view.tasks_on_node(node));
-    let awaits =
-        |task: &Task, other: &Task| blockage(task).is_some_and(|message| message.contains(other.id.as_str()));
+    let awaits = |task: &Task, other: &Task| blocker(task) == Some(&other.id);
     neighbours.any(|other| {
         other.service != task.service && is_current(other) && (awaits(other, task) || awaits(task, other))
     })

@@ -3,6 +3,7 @@
 //! A `host` mode port is bound only on nodes that run a task, so two services may share it and the scheduler
 //! keeps their tasks apart. An `ingress` port is bound on every node.
 
+use crate::request::rejection::RejectionSubject;
 use crate::{
     model::{PortMode, Protocol, PublishedPort, Service, ServiceId, ServiceSpec},
     request::rejection::{Rejection, RejectionCode},
@@ -159,6 +160,8 @@ fn conflict_error(n: usize, port: &PublishedPort, other: &Service) -> Rejection 
         other.spec.name
     );
     Rejection::new(RejectionCode::Conflict, message)
+        .about(RejectionSubject::PORT, &port.published.to_string())
+        .about("service", &other.spec.name)
         .with_field(format!("ports[{n}].published"))
         .with_hint("publish another port, or omit it to get a free one")
 }

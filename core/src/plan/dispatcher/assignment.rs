@@ -8,9 +8,9 @@ use super::tables::TablesDiff;
 use crate::{
     data::volumes::{identity, writers::WriterLimits},
     model::{
-        AWAITS_CLIENT, ContainerSpec, DataId, GenericAmount, GenericResources, Labels, LiveLimits,
-        MountSource, NodeId, PROJECT_CHOSEN_LABEL, PROJECT_SEED_LABEL, PayloadContent, PayloadKey,
-        PublishedPort, ResolvedNetworkUse, Task, TaskId, TaskSpec, TaskState, Timestamp, WallTime,
+        ContainerSpec, DataId, GenericAmount, GenericResources, Labels, LiveLimits, MountSource, NodeId,
+        PROJECT_CHOSEN_LABEL, PROJECT_SEED_LABEL, PayloadContent, PayloadKey, PublishedPort,
+        ResolvedNetworkUse, ServiceLifecycle, Task, TaskId, TaskSpec, TaskState, Timestamp, WallTime,
         templates::{self, TemplateContext},
     },
     plan::{dependencies, devices::is_device_name},
@@ -69,6 +69,7 @@ pub struct TaskAssignment {
     pub payloads: Vec<PayloadKey>,
     /// The service's labels, from which the container's are derived.
     pub service_labels: Labels,
+    pub service_lifecycle: ServiceLifecycle,
     /// The remaining restart delay during which the task stays `ready`, measured from when this assignment
     /// was built.
     pub hold: Duration,
@@ -108,8 +109,7 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
     if standalone
         .is_some_and(|standalone| standalone.awaits_client && task.sequence == standalone.earlier_tasks + 1)
     {
-        let labels = &mut spec.container.labels;
-        labels.insert(AWAITS_CLIENT.to_owned(), String::new());
+        spec.container.lifecycle.awaits_client = true;
     }
     let container = &mut spec.container;
     if let Some(service) = service.filter(|_| standalone.is_some()) {
@@ -139,6 +139,9 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
         networks: revision.networks.clone(),
         payloads: revision.payloads.clone(),
         service_labels: service.map_or_else(Labels::new, |service| service.spec.labels.clone()),
+        service_lifecycle: service
+            .map(|service| service.spec.lifecycle.clone())
+            .unwrap_or_default(),
         hold: task
             .not_before
             .map_or(Duration::ZERO, |not_before| not_before.since(now)),

@@ -209,6 +209,7 @@ fn reported_wait_keeps_its_age() {
             since: Timestamp::ZERO,
             detail: "1 of 3 layers".to_owned(),
             cause: None,
+            blocker: None,
         }),
     };
     let first = report::apply(world.store.view(), &world.node, &report, Timestamp(9)).unwrap();
@@ -253,6 +254,7 @@ fn truncates_all_reported_strings() {
             since: Timestamp::ZERO,
             detail: long(),
             cause: None,
+            blocker: None,
         }),
     };
     let task = report::apply(&world.store.snapshot(), &world.node, &report, Timestamp(1)).unwrap();

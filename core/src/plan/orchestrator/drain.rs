@@ -10,7 +10,7 @@ use super::{
     tasks::{create, is_unplaceable, slot_tasks},
 };
 use crate::{
-    model::{Mode, REMOVE_AT_END, Service, Slot, Task, TaskState, Timestamp, UpdateOrder},
+    model::{Mode, Service, Slot, Task, TaskState, Timestamp, UpdateOrder},
     plan::{canary, draft::Draft, restart, updater},
     store::StoreView,
 };
@@ -120,9 +120,7 @@ pub(crate) fn planned_eviction(view: &StoreView, service: &Service, task: &Task)
 /// Returns whether the service's tasks are replicas that another node can take over.
 pub(crate) fn is_movable(service: &Service) -> bool {
     let spec = &service.spec;
-    matches!(spec.mode, Mode::Replicated { .. })
-        && spec.own.is_none()
-        && !spec.labels.contains_key(REMOVE_AT_END)
+    matches!(spec.mode, Mode::Replicated { .. }) && spec.own.is_none() && !spec.lifecycle.is_removed_at_end
 }
 
 /// Returns the time until which a drain waits for this starting task to run, or `None` if the task has

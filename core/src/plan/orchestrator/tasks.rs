@@ -4,6 +4,7 @@
 //! slot does not run two containers at once.
 
 use super::{sharing, slot};
+use crate::model::{Wait, WaitCause};
 use crate::{
     model::{
         DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service, Slot,
@@ -237,6 +238,17 @@ fn no_address_detail(view: &StoreView, exhausted: &AddressesExhausted) -> String
 
 /// Requests that a task stop. An unassigned task is deleted instead.
 pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, reason: &str) {
+    stop_with_cause(draft, task, desired, reason, None);
+}
+
+/// Like [`stop`], and records the cause in the task's wait.
+pub(crate) fn stop_with_cause(
+    draft: &mut Draft<'_>,
+    task: &Task,
+    desired: DesiredState,
+    reason: &str,
+    cause: Option<WaitCause>,
+) {
     if task.is_unassigned() {
         draft.delete_task(&task.id);
         return;
@@ -246,8 +258,10 @@ pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, re
     }
     let mut next = task.clone();
     next.desired = desired;
-    next.wait = (!task.status.state.is_terminal())
-        .then(|| waiting::wait(task, WaitCode::Stopping, reason, draft.now));
+    next.wait = (!task.status.state.is_terminal()).then(|| Wait {
+        cause,
+        ..waiting::wait(task, WaitCode::Stopping, reason, draft.now)
+    });
     draft.put_task(next);
 }
 

@@ -513,7 +513,7 @@ impl DirtySet {
         {
             self.sweep_sharers(service, sides.map(joinable).into_iter().flatten());
         }
-        let [before, after] = sides.map(|side| side.and_then(writers::blockage));
+        let [before, after] = sides.map(|side| side.and_then(writers::blocker));
         if before != after {
             self.nodes.extend(task.node.clone());
         }

@@ -5,7 +5,7 @@
 
 use super::{sessions::set_state, watched_nodes};
 use crate::{
-    model::{Node, NodeId, NodeState, Timestamp},
+    model::{Node, NodeId, NodeState, Timestamp, reason_texts::MANAGERS_MOVED},
     plan::{draft::Draft, liveness::Liveness},
     store::{Event, Object, StoreView},
 };
@@ -16,10 +16,6 @@ use std::{
 
 /// Time for an operator to run a command on every node.
 const GRACE: Duration = Duration::from_secs(600);
-
-/// The status message of a node whose eviction is postponed. A new leader finds these nodes by this text.
-const MESSAGE: &str =
-    "silent since the managers moved: run `shoal cluster join MANAGER_ADDRESS` on this node";
 
 #[derive(Debug, Default)]
 pub(super) struct MovedManagers {
@@ -34,7 +30,7 @@ impl MovedManagers {
     /// Resumes a postponement that an earlier leader began.
     pub(super) fn from_view(view: &StoreView) -> Self {
         let mut waiting = Self::default();
-        for node in view.nodes().filter(|node| node.status.message == MESSAGE) {
+        for node in view.nodes().filter(|node| node.status.awaits_managers) {
             waiting.awaited.insert(node.id.clone());
             waiting.until = waiting.until.max(node.status.at.after(GRACE));
         }
@@ -78,7 +74,13 @@ impl MovedManagers {
         for node in &overdue {
             liveness.heartbeat(node, draft.now, period);
         }
-        overdue.retain(|node| set_state(draft, node, NodeState::Unknown, MESSAGE));
+        overdue.retain(|node| set_state(draft, node, NodeState::Unknown, MANAGERS_MOVED));
+        for id in &overdue {
+            if let Some(mut node) = draft.view().node(id).map(|node| Node::clone(node)) {
+                node.status.awaits_managers = true;
+                draft.put_node(node);
+            }
+        }
         overdue
     }
 }

@@ -371,6 +371,7 @@ pub(super) fn set_state(draft: &mut Draft<'_>, id: &NodeId, state: NodeState, me
     let mut next = Node::clone(node);
     next.status.state = state;
     next.status.message = message.to_owned();
+    next.status.awaits_managers = false;
     next.status.at = draft.now;
     next.status.since = draft.wall;
     draft.put_node(next);

@@ -245,7 +245,7 @@ impl EventBuilder<'_> {
             Object::Service(service) => {
                 let (id, spec) = (service.id.as_str(), &service.spec);
                 let stack = self.stack(service.stack.as_ref());
-                described(EventSubject::Service, id, &spec.name, stack, &spec.labels)
+                described(EventSubject::Service, id, &spec.name, stack, &spec.shown_labels())
             }
             Object::Task(task) => self.describe_task(task),
             Object::Stack(stack) => {
@@ -310,7 +310,7 @@ impl EventBuilder<'_> {
         let stored = self.after.service(id).or_else(|| self.before.service(id));
         let stored = stored.or_else(|| self.removed.services.get(id));
         let service = Arc::clone(stored.or_else(created)?);
-        let labels = Arc::new(service.spec.labels.clone());
+        let labels = Arc::new(service.spec.shown_labels());
         self.last
             .replace(Some((Arc::clone(&service), Arc::clone(&labels))));
         Some((service, labels))

@@ -49,7 +49,7 @@ pub fn changes_for_node(entry: &[Event], view: &StoreView, node: &NodeId) -> Vec
     let is_manager = view
         .node(node)
         .is_some_and(|node| node.spec.role == Role::Manager);
-    let is_swarm = !view.cluster().is_some_and(|cluster| cluster.spec.is_implicit());
+    let is_swarm = !view.cluster().is_some_and(|cluster| cluster.spec.is_implicit);
     let select = |change: &Event| match &change.object {
         Object::Service(service) if service.spec.own.is_some() => {
             service.spec.own.as_ref().filter(|own| own.node == *node)?;

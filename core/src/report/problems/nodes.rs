@@ -1,12 +1,9 @@
 //! The problems of a node: being down, its conditions, and what it reports about its host.
 
 use super::{Observations, Problem, Subject};
-use crate::plan::upgrade;
 use crate::{
-    model::{
-        Availability, Node, NodeCondition, NodeProblem, NodeProblemKind, NodeState, PathFault,
-        reason_texts::PEER_MAY_BE_DEAD,
-    },
+    model::{Availability, Node, NodeCondition, NodeProblem, NodeProblemKind, NodeState, PathFault},
+    plan::upgrade,
     store::StoreView,
 };
 use std::{collections::BTreeMap, net::IpAddr};
@@ -21,15 +18,14 @@ pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
             .into_iter()
             .filter_map(|node| Some((address(node)?, node))),
     );
-    let of_peers = |node| {
-        of_node(node, seen)
+    let mut problems = Vec::new();
+    for node in nodes() {
+        let own = of_node(node, seen, &peers)
             .into_iter()
-            .map(move |problem| (node, problem))
-    };
-    nodes()
-        .flat_map(of_peers)
-        .filter_map(|(node, problem)| verified(node, with_culprit(view, node, problem), &peers))
-        .collect()
+            .filter(|problem| is_confirmed(node, problem, &peers));
+        problems.extend(own.map(|problem| with_culprit(view, node, problem)));
+    }
+    problems
 }
 
 /// Adds the service that fills a disk to that problem.
@@ -68,33 +64,41 @@ fn misses(node: &Node, peer: &Node) -> bool {
     node.status.state == NodeState::Ready && fault == Some(&PathFault::Blocked)
 }
 
-/// Checks a node's suspicion of a firewall. A peer behind one reports the same fault, while a dead peer reports nothing.
-fn verified(node: &Node, problem: Problem, peers: &BTreeMap<IpAddr, &Node>) -> Option<Problem> {
-    if problem.kind == NodeCondition::DataPathDead.name() {
-        return (node.status.avoided || peers.values().any(|peer| misses(peer, node))).then_some(problem);
-    }
-    let mut words = problem.cause.split_whitespace();
-    let peer = words.find_map(|word| peers.get(&word.trim_end_matches([':', ',']).parse().ok()?));
-    let Some(peer) = peer.filter(|_| problem.kind == "node-problem") else {
-        return Some(problem);
-    };
-    // Such a peer has a problem of its own. One with a frozen disk can stop answering probes.
-    if peer.status.state != NodeState::Ready
-        || peer.conditions().any(|kind| kind == NodeCondition::DiskFrozen)
-    {
-        return None;
-    }
-    if !problem.cause.contains(PEER_MAY_BE_DEAD) || misses(peer, node) {
-        return Some(problem);
-    }
-    let cause = format!(
-        "the node {} does not respond to it, and has probably just failed",
-        peer.name()
-    );
-    Some(problem.subject.has(problem.kind, cause, "see `shoal node ls`"))
+/// Returns false for a dead data path that no peer confirms. A peer behind a firewall reports the same fault, while a dead
+/// peer reports nothing.
+fn is_confirmed(node: &Node, problem: &Problem, peers: &BTreeMap<IpAddr, &Node>) -> bool {
+    problem.kind != NodeCondition::DataPathDead.name()
+        || node.status.avoided
+        || peers.values().any(|peer| misses(peer, node))
 }
 
-fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
+/// Converts a problem that the node reports, unless it is about a peer that has a problem of its own.
+fn of_report(node: &Node, report: &NodeProblem, peers: &BTreeMap<IpAddr, &Node>) -> Option<Problem> {
+    let subject = Subject::Node(node.name().to_owned());
+    let kind = match report.condition {
+        Some(condition) => condition.name(),
+        None if report.kind == Some(NodeProblemKind::UnpublishedPort) => "port-taken",
+        None => "node-problem",
+    };
+    if let Some(peer) = report.peer.and_then(|address| peers.get(&address)) {
+        // A peer with a frozen disk can stop answering probes.
+        if peer.status.state != NodeState::Ready
+            || peer.conditions().any(|kind| kind == NodeCondition::DiskFrozen)
+        {
+            return None;
+        }
+        if report.peer_may_be_dead && !misses(peer, node) {
+            let cause = format!(
+                "the node {} does not respond to it, and has probably just failed",
+                peer.name()
+            );
+            return Some(subject.has(kind, cause, "see `shoal node ls`"));
+        }
+    }
+    Some(subject.has(kind, &report.what, &report.remedy))
+}
+
+fn of_node(node: &Node, seen: &Observations<'_>, peers: &BTreeMap<IpAddr, &Node>) -> Vec<Problem> {
     let name = node.name();
     let subject = Subject::Node(name.to_owned());
     if node.status.state != NodeState::Ready {
@@ -119,23 +123,12 @@ fn of_node(node: &Node, seen: &Observations<'_>) -> Vec<Problem> {
             (!is_in_maintenance).then(|| subject.has("node-down", &node.status.message, step)),
         );
     }
-    let kind = |problem: &NodeProblem| {
-        let condition = node.conditions().find(|it| it.problem(name).what == problem.what);
-        condition.map_or(
-            if problem.kind == Some(NodeProblemKind::UnpublishedPort) {
-                "port-taken"
-            } else {
-                "node-problem"
-            },
-            |it| it.name(),
-        )
-    };
     let reported = node
         .description
         .iter()
         .flat_map(|it| &it.problems)
         .filter(|problem| !problem.kind.is_some_and(NodeProblemKind::is_remark));
-    let mut problems = Vec::from_iter(reported.map(|it| subject.has(kind(it), &it.what, &it.remedy)));
+    let mut problems = Vec::from_iter(reported.filter_map(|report| of_report(node, report, peers)));
     for condition in seen.conditions.get(&node.id).into_iter().flatten() {
         if problems.iter().all(|it| it.kind != condition.name()) {
             let NodeProblem { what, remedy, .. } = condition.problem(name);

@@ -28,6 +28,7 @@ pub(super) fn check_container(scope: &Scope<'_>, spec: &ServiceSpec) -> PlanResu
         // Validation allows a standalone container only `publish_from`, which grants nothing.
         routing: _,
         automation: _,
+        lifecycle: _,
     } = spec;
     let Some(StandaloneSpec {
         node,
@@ -261,6 +262,7 @@ fn references(container: &ContainerSpec) -> ContainerReferences<'_> {
         block_io: _,
         mac_address: _,
         seccomp_profile: _,
+        lifecycle: _,
     } = container;
     ContainerReferences {
         has_payloads: !payloads.is_empty(),

@@ -6,11 +6,14 @@ use super::{Verdict, forbidden};
 use crate::{
     data::volumes::owners::has_options,
     model::{
-        AWAITS_CLIENT, ContainerSpec, ENABLE_ICC, ENCRYPTED, FINISHES, Labels, MTU_OPTION, MountSource,
-        NetworkMode, NetworkSpec, PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, RUN_OF, STACK_LABEL,
-        STOPPED_REPLICAS, Sandbox,
+        ContainerSpec, ENABLE_ICC, ENCRYPTED, Labels, MTU_OPTION, MountSource, NetworkMode, NetworkSpec,
+        PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, STACK_LABEL, Sandbox,
     },
     request::privileges::first_privilege,
+};
+use crate::{
+    model::ServiceLifecycle,
+    store::format::labels::{HOOK_OF, KEEPS_FILES, REMOVE_AT_END},
 };
 
 /// The options of a tmpfs that cannot turn it into another kind of mount.
@@ -36,6 +39,7 @@ const TMPFS_OPTIONS: [&str; 15] = [
 pub(super) fn check_container(container: &ContainerSpec, stack: &str) -> Verdict {
     let ContainerSpec {
         labels,
+        lifecycle,
         mounts,
         network,
         ulimits,
@@ -130,6 +134,9 @@ pub(super) fn check_container(container: &ContainerSpec, stack: &str) -> Verdict
         ),
     ])?;
     check_labels(labels, stack)?;
+    if lifecycle.kept_files.is_some() {
+        return reject(&format!("the label {KEEPS_FILES}"));
+    }
     mounts
         .iter()
         .try_for_each(|mount| check_mount(&mount.source, stack))
@@ -176,11 +183,28 @@ pub(super) fn check_network(spec: &NetworkSpec, stack: &str) -> Verdict {
     check_labels(labels, stack)
 }
 
+/// Rejects the modes of a service that only Shoal and administrators set.
+pub(super) fn check_lifecycle(lifecycle: &ServiceLifecycle) -> Verdict {
+    let ServiceLifecycle {
+        hook_of,
+        is_removed_at_end,
+        stopped_replicas: _,
+        finishes: _,
+        run_of: _,
+    } = lifecycle;
+    if hook_of.is_some() {
+        return reject(&format!("the label {HOOK_OF}"));
+    }
+    if *is_removed_at_end {
+        return reject(&format!("the label {REMOVE_AT_END}"));
+    }
+    Ok(())
+}
+
 /// Rejects the labels that Shoal acts on, such as the one that makes a container a volume plugin.
 pub(super) fn check_labels(labels: &Labels, stack: &str) -> Verdict {
     let is_reserved = |(key, value): &(&String, &String)| match key.as_str() {
         STACK_LABEL => *value != stack,
-        RUN_OF | AWAITS_CLIENT | FINISHES | STOPPED_REPLICAS => false,
         PROJECT_FOLDER_LABEL | PROJECT_SEED_LABEL => value.contains("{{"),
         _ => key.starts_with("shoal.") || key.starts_with("com.docker.swarm."),
     };

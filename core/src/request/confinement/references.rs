@@ -58,6 +58,7 @@ impl Confinement<'_> {
     pub(super) fn check_service(&self, view: &StoreView, service: &Service) -> Verdict {
         let ServiceSpec {
             labels,
+            lifecycle,
             ports,
             depends_on,
             own,
@@ -90,6 +91,7 @@ impl Confinement<'_> {
             user_namespaces::HOST_USERS,
         )])?;
         options::check_labels(labels, stack_name(view, service.stack.as_ref()))?;
+        options::check_lifecycle(lifecycle)?;
         let revision = view
             .revision(&service.revision_key())
             .ok_or_else(|| forbidden("its revision is missing"))?;

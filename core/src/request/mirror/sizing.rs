@@ -28,6 +28,7 @@ pub(in crate::request) fn deploy(
     request: &Request,
     sizes: &BTreeMap<String, u64>,
     probes: &Probes,
+    is_development: bool,
 ) -> PlanResult<Response> {
     let (mut response, mut probes) = (crate::request::write(tx, request)?, probes.clone());
     let Response::Stack {
@@ -36,10 +37,6 @@ pub(in crate::request) fn deploy(
     else {
         return Ok(response);
     };
-    let is_development = tx
-        .view
-        .nodes()
-        .all(|it| it.description.as_ref().is_some_and(|it| it.address.is_empty()));
     for (name, size) in sizes {
         let (action, detail) = if is_development {
             (

@@ -19,8 +19,7 @@ impl Deploy<'_> {
             match network {
                 StackNetwork::Own(spec) => self.own_network(tx, spec).map_err(at)?,
                 StackNetwork::External(stored) if tx.view.network_by_name(stored).is_none() => {
-                    let message = format!("there is no network {stored:?}");
-                    let rejection = Rejection::new(RejectionCode::NotFound, message);
+                    let rejection = Rejection::not_found("network", stored);
                     return Err(at(
                         rejection.with_hint("it is external to the stack: create it first")
                     ));

@@ -3,8 +3,8 @@
 use super::{FieldErrors, MAX_NAME_BYTES};
 use crate::{
     model::{
-        Affinity, AutomationSpec, AutoscaleSpec, CpuNanos, CronSchedule, ModeKind, REMOVE_AT_END,
-        ServiceSpec, calendar::CalendarError, constraint::is_label,
+        Affinity, AutomationSpec, AutoscaleSpec, CpuNanos, CronSchedule, ModeKind, ServiceSpec,
+        calendar::CalendarError, constraint::is_label,
     },
     request::limits::MAX_REPLICAS,
 };
@@ -29,7 +29,7 @@ pub(super) fn service(errors: &mut FieldErrors, spec: &ServiceSpec) {
         rebalance,
         affinity: rules,
     } = &spec.automation;
-    if (spec.own.is_some() || spec.labels.contains_key(REMOVE_AT_END))
+    if (spec.own.is_some() || spec.lifecycle.is_removed_at_end)
         && spec.automation != AutomationSpec::default()
     {
         return errors.expected("automation", "a service", "a standalone container");

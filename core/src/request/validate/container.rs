@@ -53,7 +53,7 @@ pub(super) fn check(errors: &mut FieldErrors, service: &ServiceSpec, service_lab
     );
     program(errors, spec, is_standalone);
     super::sandbox::check(errors, spec);
-    labels(errors, "task.container.labels", &spec.labels);
+    labels(errors, "task.container.labels", &spec.shown_labels());
     labels(errors, "task.container.annotations", &spec.annotations);
     let mounted = mounts(errors, spec);
     payload::uses(errors, spec, mounted);

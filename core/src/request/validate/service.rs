@@ -68,7 +68,7 @@ pub(crate) fn scaled(spec: &ServiceSpec) -> Vec<FieldError> {
 /// Validates everything but the name. The caller must already have checked the size limits in
 /// `limits::service`.
 pub(super) fn body(errors: &mut FieldErrors, spec: &ServiceSpec, stack: Option<&str>) {
-    labels(errors, "labels", &spec.labels);
+    labels(errors, "labels", &spec.shown_labels());
     match spec.mode {
         Mode::Global | Mode::GlobalJob if spec.task.placement.max_replicas_per_node != 0 => errors.invalid(
             "task.placement.max_replicas_per_node",

@@ -756,6 +756,7 @@ fn routes_and_problems_of_a_node_are_bounded() {
         what: what.to_owned(),
         remedy: String::new(),
         kind: None,
+        ..NodeProblem::default()
     };
     let fitting = NodeDescription {
         routes: vec!["10.0.0.0/8".parse().unwrap(); MAX_ROUTES],

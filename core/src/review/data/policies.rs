@@ -16,9 +16,6 @@ use crate::{
 };
 use std::{collections::BTreeSet, path::Path};
 
-/// The start of the warning about a policy for a volume that does not exist yet.
-pub const UNKNOWN_VOLUME: &str = "no node has a volume named";
-
 /// Returns a warning if the policy's store accepts no backups.
 pub fn of_store(view: &StoreView, policy: &BackupPolicy) -> Option<String> {
     let name = &view
@@ -35,20 +32,23 @@ pub fn of_driver(name: &str, driver: &VolumeDriver) -> Option<String> {
     external_driver(driver).map(|reason| not_on_disk(name, &reason))
 }
 
-/// Returns the warnings for giving a volume a policy of its own.
-pub fn of_volume_policy(view: &StoreView, name: &str, policy: &BackupPolicy) -> Vec<String> {
-    let absent = (!view.nodes().any(|node| has(view, node, name))).then(|| {
-        let (services, survey) = (Vec::from_iter(view.services().map(|it| &**it)), Survey::default());
+/// Returns the warnings for giving a volume a policy of its own. `is_new` is whether the caller creates the volume next.
+pub fn of_volume_policy(view: &StoreView, name: &str, policy: &BackupPolicy, is_new: bool) -> Vec<String> {
+    let absent = (!view.nodes().any(|node| has(view, node, name))).then(|| { let (services, survey) = (Vec::from_iter(view.services().map(|it| &**it)), Survey::default());
         let mounts = DataMount::all(&services, &survey);
         match mounts.iter().filter(|it| it.name == name).find_map(|it| it.external.as_ref()) {
-            Some(reason) => not_on_disk(name, reason),
-            None => format!(
-                "{UNKNOWN_VOLUME} {name} yet on its own disk; the settings apply once one does, but volumes of plugins \
+            Some(reason) => Some(not_on_disk(name, reason)),
+            None if is_new => None,
+            None => Some(format!(
+                "no node has a volume named {name} yet on its own disk; the settings apply once one does, but volumes of plugins \
                  and mounted file systems are never backed up"
-            ),
+            )),
         }
     });
-    of_store(view, policy).into_iter().chain(absent).collect()
+    of_store(view, policy)
+        .into_iter()
+        .chain(absent.flatten())
+        .collect()
 }
 
 /// Returns whether the stack's file asks for backups of a container's data.

@@ -114,7 +114,7 @@ pub(super) fn set(spec: &mut ServiceSpec, option: &str) {
         }
         "later" => {}
         "remove-at-end" => {
-            spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+            spec.lifecycle.is_removed_at_end = true;
         }
         "global" => spec.mode = Mode::Global,
         "job" | "global-job" => set_job(spec, value),

@@ -227,6 +227,7 @@ fn service(name: String, role: Role, rng: &mut Rng) -> ServiceSpec {
         endpoint_mode: EndpointMode::Vip,
         own: None,
         docker_spec: String::new(),
+        lifecycle: Default::default(),
     }
 }
 

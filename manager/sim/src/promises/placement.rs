@@ -5,7 +5,6 @@
 
 use super::volume_of;
 use shoal_core::{
-    data::volumes,
     model::{DesiredState, Node, Service, Stack, TaskState, WaitOwner, constraint},
     store::StoreView,
 };

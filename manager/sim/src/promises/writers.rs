@@ -5,7 +5,7 @@ use crate::{
     worker::{Process, Worker},
 };
 use shoal_core::{
-    model::{MountSource, Service, UpdateOrder},
+    model::{Service, UpdateOrder},
     store::StoreView,
 };
 

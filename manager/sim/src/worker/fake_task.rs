@@ -12,8 +12,8 @@ use crate::{
 use shoal_core::{
     data::volumes::writers::{self, Writer},
     model::{
-        DesiredState, RUN_OF, RestartCondition, ServiceId, Slot, TaskId, TaskState, TaskStatus, Timestamp,
-        Wait, WaitCode, WallTime, reason_texts::CONTAINER_LOST,
+        DesiredState, RestartCondition, ServiceId, Slot, TaskId, TaskState, TaskStatus, Timestamp, Wait,
+        WaitCode, WallTime, reason_texts::CONTAINER_LOST,
     },
     plan::dispatcher::{TaskAssignment, TaskReport},
 };
@@ -63,7 +63,7 @@ fn writer(assignment: &TaskAssignment) -> Writer {
     Writer {
         service: assignment.task.service.clone(),
         slot: assignment.task.slot.clone(),
-        is_manual: assignment.standalone || assignment.service_labels.contains_key(RUN_OF),
+        is_manual: assignment.standalone || assignment.service_lifecycle.run_of.is_some(),
         is_stopping: assignment.task.desired >= DesiredState::Shutdown,
         limits: assignment.writer_limits.clone(),
     }
@@ -260,8 +260,13 @@ impl FakeTask {
             wait: self.current_network_wait().or(wait).map(|code| Wait {
                 code,
                 since: Timestamp::ZERO,
-                detail: self.blocker.as_ref().map(TaskId::to_string).unwrap_or_default(),
+                detail: self
+                    .blocker
+                    .iter()
+                    .map(|id| format!("a task ({id}) still writes to its data"))
+                    .collect(),
                 cause: None,
+                blocker: self.blocker.clone().filter(|_| code == WaitCode::OldTaskStopping),
             }),
         }
     }

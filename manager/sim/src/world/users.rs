@@ -180,8 +180,8 @@ impl World {
             Ok(verdict) => verdict,
             Err(reason) => return self.check(Err(reason)),
         };
-        if let Err(ProposeError::Refused(refusal)) = result {
-            self.check(promises::check_refusal(&self.history.view, &refusal.message));
+        if let Err(ProposeError::Refused(_)) = result {
+            self.check(promises::check_refusal(&self.history.view, &operation.request));
         }
         if *result == Err(ProposeError::OutcomeUnknown) {
             self.counters.outcome_unknown += 1;

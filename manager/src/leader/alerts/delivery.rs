@@ -5,6 +5,7 @@ use lettre::{
     AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor, address::Envelope, message::header::ContentType,
 };
 use reqwest::{Url, header::CONTENT_TYPE, redirect::Policy};
+use shoal_core::model::reason_texts::PARTLY_DELIVERED;
 use shoal_core::{
     error_chain,
     model::{AlertFormat, AlertSpec},
@@ -24,18 +25,25 @@ const MAIL_TIMEOUT: Duration = Duration::from_secs(60);
 #[error("{PARTLY_DELIVERED} {0}")]
 struct PartlyDelivered(String);
 
-/// Begins the text of that error.
-pub(super) const PARTLY_DELIVERED: &str = "the mail server has refused";
+/// A delivery that has not reached every recipient.
+#[derive(Debug, Default)]
+pub(super) struct DeliveryFailure {
+    pub(super) error: String,
+    /// Whether it has reached some.
+    pub(super) is_partial: bool,
+}
 
 /// Maximum number of characters of an error, which may quote a mail server and is replicated.
 const MAX_ERROR_CHARS: usize = 500;
 
 /// Sends a message while a client waits.
 pub(crate) async fn send(spec: &AlertSpec, message: &Message) -> Result<(), String> {
-    send_within(SEND_TIMEOUT, spec, message).await
+    send_within(SEND_TIMEOUT, spec, message)
+        .await
+        .map_err(|failure| failure.error)
 }
 
-pub(super) async fn send_patiently(spec: &AlertSpec, message: &Message) -> Result<(), String> {
+pub(super) async fn send_patiently(spec: &AlertSpec, message: &Message) -> Result<(), DeliveryFailure> {
     send_within(
         if spec.format == AlertFormat::Mail {
             MAIL_TIMEOUT
@@ -48,10 +56,16 @@ pub(super) async fn send_patiently(spec: &AlertSpec, message: &Message) -> Resul
     .await
 }
 
-async fn send_within(limit: Duration, spec: &AlertSpec, message: &Message) -> Result<(), String> {
+async fn send_within(limit: Duration, spec: &AlertSpec, message: &Message) -> Result<(), DeliveryFailure> {
     match timeout(limit, deliver(spec, message)).await {
-        Ok(result) => result.map_err(|error| format!("{:.MAX_ERROR_CHARS$}", error_chain(&*error))),
-        Err(_elapsed) => Err(format!("the receiver did not respond within {limit:?}")),
+        Ok(result) => result.map_err(|error| DeliveryFailure {
+            error: format!("{:.MAX_ERROR_CHARS$}", error_chain(&*error)),
+            is_partial: error.is::<PartlyDelivered>(),
+        }),
+        Err(_elapsed) => Err(DeliveryFailure {
+            error: format!("the receiver did not respond within {limit:?}"),
+            is_partial: false,
+        }),
     }
 }
 

@@ -158,7 +158,7 @@ impl AddressKeeper {
 
     fn suspects(&self, id: &NodeId) -> BTreeSet<ServiceId> {
         let (view, reports) = (self.handle.view(), self.handle.proxy_reports.current());
-        let report = reports.get(id).map_or("", |report| &report.problem);
+        let report = reports.get(id).map_or(&[][..], |report| &report.problems);
         view.node(id)
             .map(|node| floating::suspect_services(&view, node, report))
             .unwrap_or_default()

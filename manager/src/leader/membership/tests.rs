@@ -28,6 +28,7 @@ fn state(nodes: &[(u64, Role, bool)]) -> StoreView {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: announced.then(|| ManagerStatus {
             raft_id: *number,

@@ -10,7 +10,6 @@ use shoal_core::{
     data::volumes::{backups, history::History},
     model::{Backup, BackupPolicy, Consistency, OperationStep, OperationVolume},
     request::OperationProgress,
-    store::format,
 };
 
 impl Attempt<'_> {

@@ -11,13 +11,13 @@ use shoal_api::{
     },
 };
 use shoal_core::{
-    model::{DataId, NodeId, NodeState, Repository},
+    model::{NodeId, NodeState, Repository},
     plan::dispatcher::Position,
     store::StoreView,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 /// Starts jobs. Cheap to clone.
 #[derive(Clone, Debug)]

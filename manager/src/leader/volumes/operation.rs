@@ -9,7 +9,7 @@ use shoal_core::{
     data::{
         backup_schedule::CHECK_PERCENT,
         volumes::{
-            backups, holds,
+            holds,
             replacement::{STOP_ERROR, STOP_TIMEOUT},
         },
     },

@@ -3,19 +3,15 @@
 //! A certificate is never returned without being recorded, except while the managers are being upgraded.
 
 use super::{CaService, identity_error_status, write_error_status};
-use crate::{
-    access::{Caller, Peer},
-    driver::WriteError,
-};
+use crate::access::{Caller, Peer};
 use shoal_api::{
     identity::{Identity, Principal, Validity, client_name, key_digest},
     v1,
 };
 use shoal_core::{
     model::{ClusterId, Credential, CredentialKind},
-    request::{Request as Write, UserChange, rejection::RejectionCode},
+    request::{Request as Write, UserChange},
 };
-use shoal_machine::ProposeError;
 use tonic::Status;
 
 /// The user name for a certificate requested without a usable name.

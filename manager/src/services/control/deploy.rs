@@ -89,6 +89,7 @@ impl ControlService {
                 .declare(
                     scope.write(Request::DeployProject { spec, options }),
                     message.mirrors.clone(),
+                    self.info.is_development,
                 )
                 .await,
             reference: name.clone(),

@@ -16,12 +16,15 @@ use shoal_api::{
     v1::{self, ErrorCode, Hello, SessionUp, session_up::Up},
 };
 use shoal_core::{
-    model::{NodeDescription, NodeId, NodeState},
+    model::{NodeDescription, NodeId, NodeState, reason_texts},
     plan::{
         dispatcher::{Position, TABLES_VERSION},
         upgrade,
     },
-    request::validate,
+    request::{
+        rejection::{Rejection, RejectionCode, RejectionSubject},
+        validate,
+    },
     store::{StoreView, node_identity},
 };
 use tonic::{Status, Streaming};
@@ -126,11 +129,13 @@ async fn check_not_cloned(
     );
     let message = format!(
         "{} of node {}, which runs at {}",
-        node_identity::CLONED,
+        reason_texts::CLONED,
         known.hostname,
         known.address
     );
-    Err(status(Details::new(ErrorCode::Forbidden, message)))
+    Err(refusal_status(
+        Rejection::new(RejectionCode::Forbidden, message).about(RejectionSubject::CLONE, &known.hostname),
+    ))
 }
 
 /// Checks that the node's name and address are unique. The error combines reason and remedy, and `cluster

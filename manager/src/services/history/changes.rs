@@ -1,6 +1,6 @@
 //! Adds users' deploys and other changes to a timeline, from the audit log.
 
-use super::Timeline;
+use super::{Timeline, stored_records};
 use crate::audit::AuditLog;
 use shoal_api::{
     audit::MAX_RECORDS,
@@ -12,6 +12,8 @@ use tonic::Request;
 #[derive(Clone, Copy, PartialEq)]
 enum Object {
     Services,
+    /// Services, each with a number of replicas.
+    ScaledServices,
     /// A stack, with the changes to its services in the details.
     Deploy,
     Stack,
@@ -29,7 +31,12 @@ const CALLS: [(&str, Object, &str, &str); 10] = [
     ),
     ("Control/DeployStack", Object::Deploy, "deploy", "deployed"),
     ("Control/RollbackStack", Object::Deploy, "deploy", "rolled back"),
-    ("Control/ScaleServices", Object::Services, "change", "scaled to"),
+    (
+        "Control/ScaleServices",
+        Object::ScaledServices,
+        "change",
+        "scaled to",
+    ),
     ("Control/ChangeServices", Object::Services, "change", "changed"),
     (
         "Routing/Promote",
@@ -69,10 +76,14 @@ pub(super) fn add(timeline: &mut Timeline, found: Option<v1::AuditRecords>) {
         timeline
             .warn("some deploys may be missing, because only a part of the audit log was read".to_owned());
     }
-    for record in found.unwrap_or_default().records {
+    for mut record in found.unwrap_or_default().records {
         let Some((_, object, kind, action)) = CALLS.iter().find(|(call, ..)| *call == record.call) else {
             continue;
         };
+        stored_records::complete(
+            &mut record,
+            timeline.services.values().map(|service| &service.spec.name),
+        );
         for (service, details) in concerns(timeline, &record, *object) {
             let separator = if details.is_empty() { "" } else { ": " };
             timeline.response.entries.push(v1::TimelineEntry {
@@ -90,55 +101,20 @@ pub(super) fn add(timeline: &mut Timeline, found: Option<v1::AuditRecords>) {
 
 /// Returns the timeline's services that a call has changed, or no name for the stack, each with only its own details.
 fn concerns<'a>(timeline: &Timeline, record: &'a v1::AuditRecord, object: Object) -> Vec<(String, &'a str)> {
-    let (names, details) = (
-        timeline.services.values().map(|service| &service.spec.name),
-        record.details.as_str(),
-    );
-    let position = |name: &String| record.object.split(' ').position(|word| word == name);
+    let names = timeline.services.values().map(|service| &service.spec.name);
+    let details = record.details.as_str();
+    let is_named = |name: &String| record.object.split(' ').any(|word| word == name);
+    let own_changes = |name: &String| Some((name.clone(), record.services.get(name)?.as_str()));
     match object {
-        Object::Services => {
-            let counts = details
-                .strip_prefix("replicas: ")
-                .filter(|_| record.call == "Control/ScaleServices");
-            let own = |index| counts.map_or(Some(details), |counts| counts.split(", ").nth(index));
-            names
-                .filter_map(|name| Some((name.clone(), own(position(name)?)?)))
-                .collect()
-        }
-        _ if timeline.stack.as_ref().and_then(position).is_none() || ["", "plan only"].contains(&details) => {
+        Object::Services => names
+            .filter(|name| is_named(name))
+            .map(|name| (name.clone(), details))
+            .collect(),
+        Object::ScaledServices => names.filter_map(own_changes).collect(),
+        _ if !timeline.stack.as_ref().is_some_and(is_named) || record.is_plan || details.is_empty() => {
             Vec::new()
         }
-        Object::Deploy if !timeline.is_whole_stack => names
-            .filter_map(|name| Some((name.clone(), part_about(details, name)?)))
-            .collect(),
+        Object::Deploy if !timeline.is_whole_stack => names.filter_map(own_changes).collect(),
         Object::Deploy | Object::Stack => vec![(String::new(), details)],
-    }
-}
-
-/// Returns what is in the parentheses after a service's name in the description of a deploy.
-fn part_about<'a>(details: &'a str, service: &str) -> Option<&'a str> {
-    let opening = format!("{service} (");
-    let mut starts = details.match_indices(&opening).map(|(index, _)| index);
-    let start = starts.find(|index| *index == 0 || details[..*index].ends_with("), "))?;
-    let (rest, mut depth) = (&details[start + opening.len()..], 1);
-    let end = rest.find(|letter| {
-        depth += i32::from(letter == '(') - i32::from(letter == ')');
-        depth == 0
-    });
-    Some(&rest[..end.unwrap_or(rest.len())])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::part_about;
-
-    #[test]
-    fn finds_only_the_changes_of_the_named_service() {
-        let details = "a_my_web (ports), a_web (image: x (new), environment: A), a_db (creat";
-        let found = ["a_web", "my_web", "a_db"].map(|name| part_about(details, name));
-        assert_eq!(
-            found,
-            [Some("image: x (new), environment: A"), None, Some("creat")]
-        );
     }
 }

@@ -455,7 +455,7 @@ async fn a_worker_before_the_previous_release_is_refused_and_keeps_its_tasks() {
         .unwrap();
     let details = error_details(&error);
     // A worker would take `Forbidden` for its removal, and stop its tasks.
-    assert_eq!(details.code(), v1::ErrorCode::Unsupported);
+    assert_eq!(details.code(), ErrorCode::Unsupported);
     assert!(
         details.message.contains("upgrade every node to 0.4 first"),
         "{error}"

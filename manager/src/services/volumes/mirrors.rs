@@ -80,7 +80,7 @@ impl Mirrors for VolumesService {
         let node =
             caller_node(request.extensions()).ok_or_else(|| Status::permission_denied("expected a node"))?;
         let (name, view) = (request.get_ref().name.clone(), self.handle.view());
-        if view.is_on_hold() || view.cluster().is_none_or(|it| it.spec.is_implicit()) {
+        if view.is_on_hold() || view.cluster().is_none_or(|it| it.spec.is_implicit) {
             return Ok(Response::new(v1::SyncMirrorResponse::default()));
         }
         let change = MirrorChange::Sync(Box::new(parse_sync(node.clone(), request.into_inner())?));

@@ -22,7 +22,7 @@ use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
 };
-use tonic::{Code, Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming, transport::Channel};
 
 /// The reason why a stream from a node ended before the log did.
 pub(super) enum StreamError {

@@ -23,7 +23,7 @@ use shoal_api::{
     convert::error_details,
     v1::{self, ContainerCondition},
 };
-use shoal_core::model::REMOVE_AT_END;
+use shoal_core::model::ServiceSpec;
 
 /// Shell exit codes for a command that is not executable or not found. Clients exit with the same codes.
 const NOT_EXECUTABLE: i32 = 126;
@@ -73,9 +73,8 @@ pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, Ap
     let is_refused = |error: &ApiError| error.status != StatusCode::SERVICE_UNAVAILABLE;
     let spec = resolved
         .service
-        .and_then(|service| service.spec)
-        .unwrap_or_default();
-    if result.as_ref().is_err_and(is_refused) && spec.labels.contains_key(REMOVE_AT_END) {
+        .and_then(|service| ServiceSpec::try_from(service.spec?).ok());
+    if result.as_ref().is_err_and(is_refused) && spec.is_some_and(|spec| spec.lifecycle.is_removed_at_end) {
         force_remove(&app, &resolved.id).await;
     }
     result

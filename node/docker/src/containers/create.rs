@@ -27,8 +27,7 @@ use serde_json::{Value, json};
 use shoal_api::v1;
 use shoal_core::model::syntax::parse_protocol;
 use shoal_core::model::{
-    EndpointMode, Mode, Mount, MountSource, NetworkMode, PortMode, Protocol, PublishedPort, REMOVE_AT_END,
-    ServiceSpec,
+    EndpointMode, Mode, Mount, MountSource, NetworkMode, PortMode, Protocol, PublishedPort, ServiceSpec,
 };
 use shoal_docker_json::Fields;
 use std::collections::BTreeSet;
@@ -76,7 +75,7 @@ impl CreateRequest {
             spec.task.networks.clear();
         }
         if document.host["AutoRemove"] == true {
-            spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
+            spec.lifecycle.is_removed_at_end = true;
         }
         spec.task.container = container;
         let volumes_from = texts(&document.host["VolumesFrom"]).map(mounts::read_volumes_from);

@@ -19,7 +19,7 @@ use crate::{
 use http::StatusCode;
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::model::{LiveLimits, REMOVE_AT_END, RestartCondition, RestartPolicy, Service};
+use shoal_core::model::{LiveLimits, RestartCondition, RestartPolicy, Service};
 use shoal_docker_json::Fields;
 
 pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
@@ -43,7 +43,7 @@ pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, A
         &mut Fields::new("RestartPolicy", host["RestartPolicy"].clone())?,
         &mut policy,
     )?;
-    if policy.condition != RestartCondition::None && service.spec.labels.contains_key(REMOVE_AT_END) {
+    if policy.condition != RestartCondition::None && service.spec.lifecycle.is_removed_at_end {
         return Err(conflict(
             "Restart policy cannot be updated because AutoRemove is enabled for the container",
         ));

@@ -138,7 +138,7 @@ impl ContainerView {
             spec: service.spec.task.container.clone(),
             // The stored request includes the image's labels.
             labels: serde_json::from_value(created_with["Labels"].clone())
-                .unwrap_or_else(|_| service.spec.task.container.labels.clone()),
+                .unwrap_or_else(|_| service.spec.task.container.shown_labels()),
             created_at: service.meta.created_at.0,
             phase: match standalone.phase() {
                 ContainerPhase::Created | ContainerPhase::Unspecified => Phase::Created,
@@ -184,7 +184,7 @@ impl ContainerView {
         let spec = spec.or_else(|| owner.map(|(service, _)| service.spec.task.container.clone()));
         let mut spec: ContainerSpec = spec.unwrap_or_default();
         spec.image.clone_from(&local.image);
-        let mut labels = spec.labels.clone();
+        let mut labels = spec.shown_labels();
         let swarm_name = around.identify(local, &mut labels);
         let (name, other_names) = match task_names::container_name(local, around.neighbours) {
             Some(name) => (name.to_owned(), vec![format!("/{swarm_name}")]),

@@ -130,7 +130,10 @@ fn unreachable_problem(node: SocketAddr, silence: Unreachable, is_alive: bool) -
         ),
     };
     let remedy = format!("allow UDP port {port} from the cluster's nodes in the firewalls of both hosts");
-    Problem::new(&description, &remedy)
+    Problem {
+        peer_may_be_dead: silence == Unreachable::BothWays && !is_alive,
+        ..Problem::new(&description, &remedy).with_peer(node)
+    }
 }
 
 fn degraded_problem((node, defect): (IpAddr, Defect)) -> Problem {
@@ -145,10 +148,12 @@ fn degraded_problem((node, defect): (IpAddr, Defect)) -> Problem {
             "use node label constraints to keep services that communicate heavily on nearby nodes",
         ),
     };
-    Problem::new(&description, remedy).with_effect(match defect {
-        Defect::Lossy => Effect::Degrading,
-        Defect::Slow => Effect::Distance,
-    })
+    Problem::new(&description, remedy)
+        .with_peer(node)
+        .with_effect(match defect {
+            Defect::Lossy => Effect::Degrading,
+            Defect::Slow => Effect::Distance,
+        })
 }
 
 fn path_mtu_problem(node: IpAddr, [max, mtu]: [u32; 2]) -> Problem {
@@ -167,5 +172,6 @@ fn path_mtu_problem(node: IpAddr, [max, mtu]: [u32; 2]) -> Problem {
         ),
         &remedy,
     )
+    .with_peer(node)
     .with_effect(Effect::Degrading)
 }

@@ -15,7 +15,7 @@ use crate::tasks::task::{ExistingContainer, Input, Origin, Step};
 use crate::tasks::translate;
 use shoal_agent_runtime::{ContainerId, Exit, Mount, MountKind, Signal};
 use shoal_core::model::task_labels::TaskOrigin;
-use shoal_core::model::{AWAITS_CLIENT, NetworkDriver, NetworkMode, WallTime};
+use shoal_core::model::{NetworkDriver, NetworkMode, WallTime};
 use shoal_core::plan::dispatcher::TableNetwork;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -375,13 +375,14 @@ fn awaited(task: &AssignedTask, attempt: u32, has_ended: bool) -> AwaitedStatus 
 
 /// Returns a container's attributes. A service's task has the name and the labels that Docker's API shows.
 fn container_info(task: &AssignedTask, node: &str) -> ContainerInfo {
+    let mut container = task.spec.container.clone();
+    container.lifecycle.awaits_client = false;
     let mut info = ContainerInfo {
         name: task.name(),
         image: task.spec.container.image.clone(),
-        labels: task.spec.container.labels.clone(),
+        labels: container.shown_labels(),
         is_standalone: task.own,
     };
-    info.labels.remove(AWAITS_CLIENT);
     if task.own {
         return info;
     }

@@ -650,8 +650,7 @@ async fn task_starts_after_client_attaches() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
     let mut waiting = assigned(1);
-    let label = (shoal_core::model::AWAITS_CLIENT.to_owned(), String::new());
-    waiting.spec.container.labels.extend([label]);
+    waiting.spec.container.lifecycle.awaits_client = true;
     rig.send(vec![waiting, assigned(2)]).await;
     rig.until_state(1, TaskState::Ready).await;
     rig.clients.mark_attached(&task(2));

@@ -5,7 +5,7 @@
 use super::outcome::TaskOutcome;
 use super::{Failure, TaskMachine};
 use crate::tasks::assignment::AssignedTask;
-use shoal_core::model::{AWAITS_CLIENT, TaskState};
+use shoal_core::model::TaskState;
 use std::time::{Duration, Instant};
 
 /// How long a ready task waits for its client. Attaching takes milliseconds, or a few seconds over a very bad
@@ -42,7 +42,7 @@ impl ClientWait {
 
 /// Returns whether the task must not start before a client has attached.
 pub(crate) fn requires_client(task: &AssignedTask) -> bool {
-    task.spec.container.labels.contains_key(AWAITS_CLIENT)
+    task.spec.container.lifecycle.awaits_client
 }
 
 impl TaskMachine {

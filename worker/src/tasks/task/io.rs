@@ -4,9 +4,11 @@
 
 use super::hooks::HookKind;
 use super::origin::Origin;
+use crate::data::writers::WriterObstacle;
 use crate::tasks::health::{HealthPlan, ProbeResult};
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::{Exit, Signal};
+use shoal_core::model::TaskId;
 use shoal_core::model::{DesiredState, HealthCheck, TaskReason, TaskState, WaitCode, WallTime};
 use std::time::{Duration, Instant};
 
@@ -28,7 +30,7 @@ pub enum Input {
     Fetched(Result<ImageFacts, Failure>),
     Inspected(ImageFacts),
     /// The container may start, or the reason why another writer of its data keeps it waiting.
-    WritersChecked(Result<(), String>),
+    WritersChecked(Result<(), WriterObstacle>),
     PortsChecked(Result<(), Failure>),
     Created(Result<(), Failure>),
     Attached(Result<(), AttachFailure>),
@@ -195,6 +197,9 @@ pub struct Report {
     pub hooks: HooksRun,
     #[serde(default)]
     pub reason: Option<TaskReason>,
+    /// While the task waits for another writer of its data, that writer.
+    #[serde(default)]
+    pub blocker: Option<TaskId>,
 }
 
 /// The last kind of hooks that has completed in this attempt, so that a later daemon does not rerun them.
@@ -226,6 +231,7 @@ impl Report {
             created: None,
             hooks,
             reason: None,
+            blocker: None,
         }
     }
 
@@ -242,6 +248,7 @@ impl Report {
             created: None,
             hooks: HooksRun::default(),
             reason: None,
+            blocker: None,
         };
     }
 }

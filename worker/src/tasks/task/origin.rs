@@ -92,6 +92,7 @@ pub fn origin(
             created: None,
             hooks: HooksRun::default(),
             reason: None,
+            blocker: None,
         }),
         None if last.is_some_and(|last| last.reason == Some(TaskReason::NodeShutdown)) => Origin::Stopped {
             attempt,

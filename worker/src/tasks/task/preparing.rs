@@ -4,6 +4,7 @@
 
 use super::outcome::TaskOutcome;
 use super::{AttachFailure, Failure, ImageFacts, Output, Phase, StartedProcess, Step, TaskMachine};
+use crate::data::writers::WriterObstacle;
 use shoal_core::data::volumes::writers;
 use shoal_core::model::{DesiredState, TaskState, WaitCode};
 use std::time::{Duration, Instant};
@@ -175,15 +176,16 @@ impl TaskMachine {
         self.out.push(Output::Do(Step::CheckWriters));
     }
 
-    pub(super) fn writers_checked(&mut self, result: Result<(), String>, now: Instant) {
+    pub(super) fn writers_checked(&mut self, result: Result<(), WriterObstacle>, now: Instant) {
         if !matches!(self.phase, Phase::AwaitingWriters { .. }) {
             return;
         }
-        let Err(reason) = result else {
+        let Err(WriterObstacle { message, blocker }) = result else {
             return self.check_ports();
         };
-        if self.report.message != reason {
-            self.set_status(TaskState::Ready, &reason, Some(WaitCode::OldTaskStopping));
+        if self.report.message != message || self.report.blocker != blocker {
+            self.report.blocker = blocker;
+            self.set_status(TaskState::Ready, &message, Some(WaitCode::OldTaskStopping));
         }
         self.phase = Phase::AwaitingWriters {
             retry_at: Some(now + WRITER_POLL_INTERVAL),

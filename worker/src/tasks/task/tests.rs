@@ -10,7 +10,7 @@ use super::*;
 use crate::tasks::health::ProbeResult;
 use crate::testing::assigned;
 use shoal_agent_runtime::{Exit, ExitReason, OomCause};
-use shoal_core::model::{AWAITS_CLIENT, Bytes, HealthCheck, HealthTest};
+use shoal_core::model::{Bytes, HealthCheck, HealthTest};
 use std::time::SystemTime;
 
 struct Harness {
@@ -312,8 +312,7 @@ fn expired_hold_is_no_deadline() {
 
     // A restart delay that is set while the task waits for a client takes precedence over the client timeout.
     let mut task = assigned(1);
-    let label = (AWAITS_CLIENT.to_owned(), String::new());
-    task.spec.container.labels.extend([label]);
+    task.spec.container.lifecycle.awaits_client = true;
     let mut harness = Harness::fresh(task);
     harness.feed(Input::Fetched(Ok(ImageFacts::default())));
     harness.feed(Input::Created(Ok(())));
@@ -565,8 +564,7 @@ fn unrequested_stop_is_remembered() {
 #[test]
 fn waits_for_client_or_times_out() {
     let mut task = assigned(1);
-    let label = (AWAITS_CLIENT.to_owned(), String::new());
-    task.spec.container.labels.extend([label]);
+    task.spec.container.lifecycle.awaits_client = true;
     let ready = || {
         let mut harness = Harness::fresh(task.clone());
         harness.feed(Input::Fetched(Ok(ImageFacts::default())));

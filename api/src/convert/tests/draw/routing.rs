@@ -137,6 +137,7 @@ impl ValueGen {
             },
             notified: self.list(Self::text).into_iter().collect(),
             error: self.text(),
+            is_partly_delivered: self.flag(),
         }
     }
 

@@ -21,7 +21,7 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::model::{MountSource, PublishedPort, RUN_OF, Revision, Service, short_container_id};
+use shoal_core::model::{MountSource, PublishedPort, Revision, Service, short_container_id};
 use std::collections::{BTreeMap, BTreeSet};
 
 const CONTAINER_COLUMNS: &[Column] = &[
@@ -116,7 +116,7 @@ pub(super) async fn containers(mut destination: Destination, args: &PsArgs) -> R
     let states = [args.status.as_slice(), &args.filter].concat();
     let mut containers = state.containers_of(&services);
     containers.retain(|container| match states.is_empty() {
-        true => args.all || (is_active(container) && !container.service.spec.labels.contains_key(RUN_OF)),
+        true => args.all || (is_active(container) && container.service.spec.lifecycle.run_of.is_none()),
         false => states.contains(&container.state()),
     });
     if args.services {
@@ -246,7 +246,14 @@ fn is_active(container: &Container<'_>) -> bool {
 }
 
 fn service_name<'a>(destination: &Destination, service: &'a Service) -> &'a str {
-    destination.short_name(service.spec.labels.get(RUN_OF).unwrap_or(&service.spec.name))
+    destination.short_name(
+        service
+            .spec
+            .lifecycle
+            .run_of
+            .as_ref()
+            .unwrap_or(&service.spec.name),
+    )
 }
 
 fn state_name(state: State) -> String {
@@ -317,7 +324,7 @@ fn container_row(destination: &Destination, container: &Container<'_>, no_trunc:
         json!(container.health()),
         json!(container.exit_code().unwrap_or(0)),
         publishers.collect(),
-        json!(format_labels(&spec.container.labels)),
+        json!(format_labels(&spec.container.shown_labels())),
         json!(Vec::from_iter(mounts).join(",")),
         json!(Vec::from_iter(networks).join(",")),
     ]

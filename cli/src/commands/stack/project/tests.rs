@@ -80,6 +80,7 @@ fn cluster(is_remote: bool, nodes: u64) -> Cluster {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

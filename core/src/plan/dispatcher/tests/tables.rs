@@ -505,6 +505,7 @@ fn node(id: &NodeId, address: &str, state: NodeState) -> Node {
             since: WallTime(0),
             at: Timestamp::ZERO,
             avoided: false,
+            awaits_managers: false,
         },
         manager: None,
         key_digest: None,

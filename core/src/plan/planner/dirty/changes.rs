@@ -1,14 +1,14 @@
 //! Recognises the changes that leave most of the planner's work valid.
 
 use crate::{
-    model::{Mode, Node, REMOVE_AT_END, Service, Task, TaskState},
+    model::{Mode, Node, Service, Task, TaskState},
     plan::orchestrator::tasks::is_live,
 };
 
 /// Returns whether only the replica count changed, which affects no existing slot of an ordinary service.
 pub(super) fn is_only_scaled(old: &Service, new: &Service) -> bool {
     let is_replicated = |service: &Service| matches!(service.spec.mode, Mode::Replicated { .. });
-    let is_ordinary = new.spec.own.is_none() && !new.spec.labels.contains_key(REMOVE_AT_END);
+    let is_ordinary = new.spec.own.is_none() && !new.spec.lifecycle.is_removed_at_end;
     is_replicated(old) && is_replicated(new) && is_ordinary && old.spec.mode != new.spec.mode && {
         let mut unscaled = new.clone();
         unscaled.meta = old.meta;

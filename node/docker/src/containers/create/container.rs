@@ -141,6 +141,7 @@ pub(super) fn read(
         post_start: Vec::new(),
         pre_stop: Vec::new(),
         probe: None,
+        lifecycle: Default::default(),
     };
     options::security(&document.host["SecurityOpt"], kernel, &mut container)?;
     Ok(container)

@@ -3,7 +3,7 @@
 use super::*;
 use crate::testing::network::service;
 use shoal_core::data::volumes::writers::WriterLimits;
-use shoal_core::model::{Mount, MountSource, RUN_OF};
+use shoal_core::model::{Mount, MountSource};
 
 /// Changes the old task and the new one.
 type Edit = fn(&mut AssignedTask, &mut AssignedTask);
@@ -79,7 +79,7 @@ async fn declared_sharers_and_tasks_with_other_data_do_not_wait() {
         |_, new| (new.slot, new.writer_limits.is_single) = (Slot::Replica(2), false),
         |old, new| (old.desired, new.writer_limits.stops_first) = (DesiredState::Running, false),
         |_, new| new.own = true,
-        |_, new| new.service_labels = [(RUN_OF.to_owned(), "web".to_owned())].into(),
+        |_, new| new.service_lifecycle.run_of = Some("web".to_owned()),
         |_, new| new.spec.container.mounts[0].read_only = true,
         |_, new| new.spec.container.mounts[0].source = MountSource::volume(Some("data2".to_owned()), false),
     ];
@@ -108,5 +108,9 @@ async fn an_admitted_container_blocks_others_before_it_has_started() {
         .admit(&runtime, &database(2), &container(2))
         .await
         .unwrap_err();
-    assert!(reason.ends_with("still writes to volume data"), "{reason}");
+    assert!(
+        reason.message.ends_with("still writes to volume data"),
+        "{reason:?}"
+    );
+    assert_eq!(reason.blocker, Some(database(1).id));
 }

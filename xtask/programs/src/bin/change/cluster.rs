@@ -136,6 +136,7 @@ fn ended(number: u32) -> TaskAssignment {
         service_labels: Labels::new(),
         hold: Duration::ZERO,
         payloads: Vec::new(),
+        service_lifecycle: Default::default(),
     }
 }
 
