@@ -11,11 +11,11 @@ pub(super) mod writers;
 
 use crate::{
     messages,
-    operator::STACK_PREFIX,
+    operator::is_stack_data,
     worker::{Process, Worker},
 };
 use shoal_core::{
-    data::volumes::{self, identity},
+    data::volumes::identity,
     model::{
         DesiredState, IdGen, MountSource, Node, Overlap, RestartCondition, Revision, Service, ServiceId,
         Slot, Task, TaskSpec, TaskState, UpdateState, WaitCause, WallTime, constraint,
@@ -86,7 +86,7 @@ pub(super) fn check_refusal(view: &StoreView, request: &Request) -> Result<(), S
     // A node that is cut off before it reports a new volume can return with a second volume of that name.
     let copy = |service: &Service| {
         let node = view.node(&service.volume_nodes.get(&1)?.node)?;
-        volumes::has(view, node, volume_of(&service.spec.task)?).then_some(&node.id)
+        has_current_copy(view, node, volume_of(&service.spec.task)?).then_some(&node.id)
     };
     let shares_volume = |one: &Service, other: &Service| {
         let volume = volume_of(&one.spec.task);
@@ -120,15 +120,34 @@ pub(super) fn check_refusal(view: &StoreView, request: &Request) -> Result<(), S
     }
 }
 
-/// Returns the operator's volume that a task mounts.
+/// Returns the name of the operator's volume or folder that the task mounts.
 pub(super) fn volume_of(spec: &TaskSpec) -> Option<&String> {
-    spec.container
+    let mut names = spec
+        .container
         .mounts
         .iter()
-        .find_map(|mount| match &mount.source {
-            MountSource::Volume { name, .. } => name.as_ref().filter(|name| name.starts_with(STACK_PREFIX)),
-            MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
-        })
+        .filter_map(|mount| match &mount.source {
+            MountSource::Volume { name, .. } => name.as_ref(),
+            MountSource::Bind { path, .. } => Some(path),
+            MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
+        });
+    names.find(|name| is_stack_data(name))
+}
+
+/// Returns whether the node reports a copy of the data. Every fake node reports the identities of all its data.
+fn reports_copy(node: &Node, name: &str) -> bool {
+    node.description
+        .as_ref()
+        .is_some_and(|description| description.data.contains_key(name))
+}
+
+/// Returns whether the node has a copy that no move or restore has superseded. This does not ask the product.
+pub(super) fn has_current_copy(view: &StoreView, node: &Node, name: &str) -> bool {
+    let mut superseded = view
+        .cluster_volume(name)
+        .into_iter()
+        .flat_map(|volume| &volume.stale);
+    reports_copy(node, name) && superseded.all(|copy| copy.node != node.id)
 }
 
 /// Checks that a task is assigned only to a node with the current copy of its volume, if there is one.
@@ -141,7 +160,7 @@ fn check_data(view: &StoreView, old: Option<&Task>, task: &Task) -> Result<(), S
     let node = task.node.as_ref().and_then(|id| view.node(id));
     let Some((name, node)) = name
         .zip(node)
-        .filter(|(name, node)| is_new && !volumes::has(view, node, name))
+        .filter(|(name, node)| is_new && !has_current_copy(view, node, name))
     else {
         return Ok(());
     };
@@ -157,13 +176,13 @@ fn check_data(view: &StoreView, old: Option<&Task>, task: &Task) -> Result<(), S
     };
     match view
         .nodes()
-        .find(|other| volumes::has(view, other, name) && is_meant(other))
+        .find(|other| has_current_copy(view, other, name) && is_meant(other))
     {
         Some(other) => Err(format!(
             "task {id} was assigned to {here}, but {name} is on {}",
             other.name()
         )),
-        None if volumes::reports(node, name) => {
+        None if reports_copy(node, name) => {
             Err(format!("task {id} was assigned to an outdated copy of {name}"))
         }
         None => Ok(()),

@@ -1,4 +1,4 @@
-//! Generates a stack whose services combine volumes, placement rules, schedules, autoscaling, canaries and sidecars.
+//! Generates a stack whose services combine volumes, folders, placement rules, schedules, autoscaling, canaries and sidecars.
 //!
 //! The literals of the scheduling specs have no `..`, so a new field does not compile until it is generated or excluded.
 
@@ -25,6 +25,11 @@ pub(crate) const BAD_IMAGE: &str = "busybox:bad";
 
 /// The variable with the milliseconds after which a task completes.
 pub(crate) const DURATION_VARIABLE: &str = "DURATION";
+
+/// Returns whether this names a volume or a folder of the operator's stacks.
+pub(crate) fn is_stack_data(name: &str) -> bool {
+    name.trim_start_matches('/').starts_with(STACK_PREFIX)
+}
 
 #[derive(Debug)]
 pub(super) struct Project {
@@ -66,10 +71,13 @@ impl Project {
                 .pick(if part == 0 { &first[..] } else { &later[..] })
                 .unwrap_or(&Cache);
             let mut spec = service(format!("{name}_part{part}"), role, rng);
-            let volume = format!("{name}_volume{}", rng.between(0, 2));
+            let source = match rng.between(0, 3) {
+                2 => MountSource::bind(&format!("/{name}_folder"), true),
+                number => MountSource::volume(Some(format!("{name}_volume{number}")), false),
+            };
             if role == Database || (matches!(role, ScheduledJob | Migration | Sidecar) && rng.chance(600)) {
                 spec.task.container.mounts.push(Mount {
-                    source: MountSource::volume(Some(volume), false),
+                    source,
                     target: "/data".to_owned(),
                     read_only: false,
                 });

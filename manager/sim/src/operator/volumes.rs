@@ -1,6 +1,6 @@
 //! Requests backups, moves and restores.
 
-use super::STACK_PREFIX;
+use super::is_stack_data;
 use crate::rng::Rng;
 use shoal_core::{
     data::volumes::{self, backups, usage},
@@ -62,8 +62,7 @@ fn groups(view: &StoreView) -> Vec<(&Arc<Node>, BTreeSet<String>)> {
         let groups = usage::pinning_groups(view, &node.id).into_iter();
         groups.map(move |names| (node, names))
     });
-    let is_own =
-        |node: &Node, name: &String| name.starts_with(STACK_PREFIX) && volumes::has(view, node, name);
+    let is_own = |node: &Node, name: &String| is_stack_data(name) && volumes::has(view, node, name);
     all.filter(|(node, names)| names.iter().all(|name| is_own(node, name)))
         .collect()
 }

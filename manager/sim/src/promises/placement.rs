@@ -3,7 +3,7 @@
 //! The search is independent of the scheduler. It puts all replicas of a service on one node, which the operator's services
 //! allow, and considers constraints, data, `near`, `apart` and shared namespaces.
 
-use super::volume_of;
+use super::{has_current_copy, volume_of};
 use shoal_core::{
     model::{DesiredState, Node, Service, Stack, TaskState, WaitOwner, constraint},
     store::StoreView,
@@ -67,7 +67,7 @@ fn accepts(view: &StoreView, service: &Service, node: &Node) -> bool {
     // If a node was cut off before it reported a new volume, there are two, and the user must choose.
     let has_data = volume_of(&service.spec.task).is_none_or(|name| {
         let mut others = view.nodes().filter(|other| other.id != node.id);
-        !others.any(|other| volumes::has(view, other, name))
+        !others.any(|other| has_current_copy(view, other, name))
     });
     let constraints = constraint::parse_all(&service.spec.task.placement.constraints);
     // Only a user can start a stopped service, and until then no node is near it.

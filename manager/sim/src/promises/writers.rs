@@ -5,7 +5,7 @@ use crate::{
     worker::{Process, Worker},
 };
 use shoal_core::{
-    model::{Service, UpdateOrder},
+    model::{MountSource, Service, UpdateOrder},
     store::StoreView,
 };
 
@@ -48,8 +48,11 @@ fn is_declared(view: &StoreView, volume: &str, new: &Process, old: &Process) -> 
 
 fn mounts(service: &Service, volume: &str) -> bool {
     let mut mounts = service.spec.task.container.mounts.iter();
-    mounts
-        .any(|mount| matches!(&mount.source, MountSource::Volume { name: Some(name), .. } if name == volume))
+    mounts.any(|mount| match &mount.source {
+        MountSource::Volume { name, .. } => name.as_deref() == Some(volume),
+        MountSource::Bind { path, .. } => path == volume,
+        MountSource::Tmpfs { .. } | MountSource::Image { .. } => false,
+    })
 }
 
 /// Returns the name before a rename. No file of the operator has a service under both names.

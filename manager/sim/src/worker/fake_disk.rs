@@ -1,8 +1,8 @@
-//! The volumes that tasks create on a fake worker, and that operations install and set aside.
+//! The volumes and folders that tasks create on a fake worker, and that operations install and set aside.
 
-use crate::operator::{DiskAction, STACK_PREFIX};
+use crate::{operator::DiskAction, promises::volume_of};
 use shoal_core::{
-    model::{DataId, DataRecord, IdGen, MountSource, NodeDescription},
+    model::{DataId, DataRecord, HostPath, IdGen, NodeDescription},
     plan::dispatcher::TaskAssignment,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ pub(super) struct FakeDisk {
     pub(super) has_changed: bool,
 }
 
-/// A volume that a task mounts.
+/// A volume or folder that a task mounts.
 #[derive(Clone, Debug)]
 pub(super) struct VolumeMount {
     name: String,
@@ -27,21 +27,12 @@ pub(super) struct VolumeMount {
 
 impl VolumeMount {
     pub(super) fn of(assignment: &TaskAssignment) -> Option<Self> {
-        assignment
-            .spec
-            .container
-            .mounts
-            .iter()
-            .find_map(|mount| match &mount.source {
-                MountSource::Volume { name: Some(name), .. } if name.starts_with(STACK_PREFIX) => {
-                    Some(Self {
-                        name: name.clone(),
-                        service: assignment.service_name.clone(),
-                        recorded: assignment.data.get(name).cloned(),
-                    })
-                }
-                _ => None,
-            })
+        let name = volume_of(&assignment.spec)?;
+        Some(Self {
+            name: name.clone(),
+            service: assignment.service_name.clone(),
+            recorded: assignment.data.get(name).cloned(),
+        })
     }
 }
 
@@ -86,7 +77,14 @@ impl FakeDisk {
     }
 
     pub(super) fn describe(&self, description: &mut NodeDescription) {
-        description.volumes.extend(self.volumes.keys().cloned());
+        description.host_paths.clear();
+        for name in self.volumes.keys().cloned() {
+            if name.starts_with('/') {
+                description.host_paths.insert(name, HostPath::Held);
+            } else {
+                description.volumes.insert(name);
+            }
+        }
         description.data.extend(self.volumes.clone());
         description.released_data.clone_from(&self.released);
     }
