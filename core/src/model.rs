@@ -77,7 +77,7 @@ pub use container_id::{
     ContainerIdFormat, container_id, service_of_container, short_container_id, task_container_id,
     task_of_container,
 };
-pub use data::{DataRecord, MAX_DATA_WRITERS, MAX_RELEASED_DATA};
+pub use data::{DataName, DataRecord, MAX_DATA_WRITERS, MAX_RELEASED_DATA};
 pub use devices::{CdiDevices, GenericAmount, GenericResources, GpuChoice, GpuRequest};
 pub use floating::{FloatingAddress, FloatingSpec};
 pub use id::{

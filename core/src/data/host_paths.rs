@@ -7,7 +7,8 @@
 use crate::{
     data::volumes,
     model::{
-        ContainerSpec, HostPath, MountSource, Node, NodeId, NodeState, Service, StackId, Task, TaskState,
+        ContainerSpec, DataName, HostPath, MountSource, Node, NodeId, NodeState, Service, StackId, Task,
+        TaskState,
         constraint::{self, Constraint},
     },
     plan::orchestrator::sharing,
@@ -34,7 +35,10 @@ pub fn task_paths(view: &StoreView, task: &Task) -> Vec<String> {
         task.node.as_ref(),
         &revision.task,
     );
-    names.into_iter().filter(|name| volumes::is_path(name)).collect()
+    names
+        .into_iter()
+        .filter(|name| DataName::parse(name).is_folder())
+        .collect()
 }
 
 /// Returns the other ready nodes that could run the task.
@@ -63,7 +67,7 @@ pub fn misplaced(view: &StoreView, task: &Task) -> Option<String> {
     if homes.iter().any(|home| home.node == node.id) {
         return None;
     }
-    if homes.iter().any(|home| volumes::is_path(&home.volume)) {
+    if homes.iter().any(|home| DataName::parse(&home.volume).is_folder()) {
         return Some(first_missing);
     }
     let constraints = constraint::parse_all(&spec.placement.constraints);
@@ -103,7 +107,7 @@ pub(crate) fn followers<'a>(view: &'a StoreView, service: &Service) -> Vec<&'a A
         .filter(|_| service.spec.mode.replicas() == Some(1));
     let follows = |other: &Service| {
         let rules = &other.spec.automation.affinity;
-        let mut names = volumes::raw_names(&other.spec.task.container).filter(|name| !volumes::is_path(name));
+        let mut names = volumes::raw_volume_names(&other.spec.task.container);
         (rules.by.is_none() && rules.near.contains(&service.spec.name))
             || sharing::chain(view, other)
                 .iter()

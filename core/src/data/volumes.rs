@@ -15,20 +15,22 @@ pub mod identity;
 pub(crate) mod owners;
 pub(crate) mod placement;
 pub mod policy;
+mod presence;
 pub mod replacement;
 mod sharing;
 mod unclaimed;
 pub mod usage;
 pub mod writers;
 
+pub use presence::Presence;
 pub(crate) use sharing::sharers;
 
+use crate::model::DataName;
 use crate::{
     data::host_paths,
     model::{
-        ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState,
-        PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, constraint,
-        templates,
+        ContainerSpec, HostPath, MountSource, Node, NodeId, NodeState, PROJECT_FOLDER_LABEL, Service,
+        ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, constraint, templates,
     },
     plan::{draft::Draft, orchestrator::tasks::slot_tasks},
     store::StoreView,
@@ -64,19 +66,14 @@ impl DataLocation {
     }
 }
 
-/// Returns whether a data name is a directory path. Volume names contain no slash.
-pub fn is_path(name: &str) -> bool {
-    name.starts_with('/')
-}
-
 /// Returns the word for the data in messages.
 pub fn noun(name: &str) -> &'static str {
-    if is_path(name) { "folder" } else { "volume" }
+    DataName::parse(name).noun()
 }
 
 /// Returns whether the spec mounts a local volume or a bind directory that can tie its tasks to a node.
 pub(crate) fn has_data(view: &StoreView, spec: &ContainerSpec) -> bool {
-    raw_names(spec).any(|name| !is_path(name) || name.contains("{{") || host_paths::is_data(view, name))
+    raw_names(spec).any(|name| name.contains("{{") || DataName::parse(name).ties_to_node(view))
 }
 
 /// Returns the names of a container's local volumes and bind sources, with templates unexpanded.
@@ -92,6 +89,11 @@ pub(crate) fn raw_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
         MountSource::Bind { path, .. } => Some(path),
         MountSource::Volume { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
     })
+}
+
+/// Returns those of [`raw_names`] that are volumes.
+pub(crate) fn raw_volume_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
+    raw_names(spec).filter(|name| DataName::parse(name).is_volume())
 }
 
 pub(crate) fn is_node_local(driver: &VolumeDriver) -> bool {
@@ -274,7 +276,7 @@ pub(crate) fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
 
 /// Returns whether the node has a current copy of the volume or directory `name`.
 pub fn has(view: &StoreView, node: &Node, name: &str) -> bool {
-    reports(node, name) && !holds::is_stale(view, node, name)
+    DataName::parse(name).presence(view, node) == Presence::Current
 }
 
 /// Returns whether the node has a copy that is not known to be empty. A node reports the first file only after some
@@ -286,24 +288,13 @@ pub(crate) fn may_be_filled(view: &StoreView, node: &Node, name: &str) -> bool {
 
 /// Returns whether the node reports the volume or directory `name`, even a stale or missing copy.
 pub fn reports(node: &Node, name: &str) -> bool {
-    if is_path(name) {
-        return host_paths::state(node, name) >= Some(HostPath::Held) || identity::of(node, name).is_some();
-    }
-    let described = node.description.as_ref();
-    described.is_some_and(|described| described.volumes.contains(name))
+    DataName::parse(name).reported_by(node) == Presence::Current
 }
 
-/// Like `has`, but if the node's volume list is truncated, assumes that it has any name that sorts after the
-/// last.
-fn may_have(view: &StoreView, node: &Node, name: &String) -> bool {
-    let is_cut_off = |reported: &BTreeSet<String>| {
-        reported.len() >= MAX_NODE_VOLUMES && reported.last().is_some_and(|last| last < name)
-    };
-    has(view, node, name)
-        || (!is_path(name)
-            && !holds::is_stale(view, node, name)
-            && node
-                .description
-                .as_ref()
-                .is_some_and(|it| is_cut_off(&it.volumes)))
+/// Like `has`, but also true if the node's list of volumes is cut off before the name.
+fn may_have(view: &StoreView, node: &Node, name: &str) -> bool {
+    matches!(
+        DataName::parse(name).presence(view, node),
+        Presence::Current | Presence::Unlisted
+    )
 }

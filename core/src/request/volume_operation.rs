@@ -15,8 +15,8 @@ use super::{
 use crate::{
     data::volumes::{self, backups, usage},
     model::{
-        Backup, BackupPolicy, Consistency, Meta, Node, NodeId, NodeState, OperationId, OperationKind,
-        OperationStep, OperationVolume, VolumeOperation,
+        Backup, BackupPolicy, Consistency, DataName, Meta, Node, NodeId, NodeState, OperationId,
+        OperationKind, OperationStep, OperationVolume, VolumeOperation,
     },
     request::{
         limits::{MAX_OPERATION_VOLUMES, MAX_VOLUME_OPERATIONS},
@@ -167,7 +167,7 @@ fn find_node<'a>(
     match (nodes.as_slice(), named) {
         ([node], _) => check_ready(node).map(|()| *node),
         ([], named) => {
-            let is_missing = |name: &&String| !view.nodes().any(|node| volumes::has(view, node, name));
+            let is_missing = |name: &&String| !DataName::parse(name).exists(view);
             let message = match (named, names.iter().find(is_missing)) {
                 (Some(node), _) => format!("node {} does not have {subject}", node.name()),
                 (None, Some(name)) => format!("no node has volume {name} on its own disk"),

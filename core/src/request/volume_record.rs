@@ -8,8 +8,8 @@ use super::{
 use crate::{
     data::volumes::{self, backups::check_store_exists, holds, identity, usage},
     model::{
-        BackupHooks, BackupPolicy, BackupStatus, ClusterVolume, DataId, Node, NodeId, NodeState, OperationId,
-        StaleCopy, VolumeReplica, WallTime,
+        BackupHooks, BackupPolicy, BackupStatus, ClusterVolume, DataId, DataName, Node, NodeId, NodeState,
+        OperationId, StaleCopy, VolumeReplica, WallTime,
     },
     request::{
         limits::MAX_VOLUME_RECORDS,
@@ -333,9 +333,9 @@ fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
 }
 
 fn still_exists(name: &str, host: &str) -> Rejection {
-    let step = match volumes::is_path(name) {
-        true => "rename or remove it there first".to_owned(),
-        false => format!("remove it there (`shoal volume --node {host} rm {name}`)"),
+    let step = match DataName::parse(name) {
+        DataName::Folder(_) => "rename or remove it there first".to_owned(),
+        DataName::Volume(_) => format!("remove it there (`shoal volume --node {host} rm {name}`)"),
     };
     let message = format!("{} {name} is still on node {host}", volumes::noun(name));
     Rejection::new(RejectionCode::InUse, message)

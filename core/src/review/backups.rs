@@ -1,11 +1,8 @@
 //! Finds the backup schedules that a request ends, and the backups that it lets expire earlier.
 
 use super::{Finding, FindingCode, Transition};
-use crate::{
-    data::volumes::{self, coverage::Coverage},
-    model::BackupPolicy,
-    store::StoreView,
-};
+use crate::model::DataName;
+use crate::{data::volumes::coverage::Coverage, model::BackupPolicy, store::StoreView};
 use std::collections::BTreeSet;
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
@@ -56,7 +53,8 @@ fn ended_schedule(
     is: Option<&BackupPolicy>,
 ) -> Option<Finding> {
     let store = &was.filter(|policy| policy.is_scheduled())?.store;
-    let is_data = !volumes::is_path(name) || view.nodes().any(|node| volumes::has(view, node, name));
+    let data = DataName::parse(name);
+    let is_data = data.is_volume() || data.exists(view);
     (is_data && !is.is_some_and(BackupPolicy::is_scheduled)).then(|| {
         let message =
             format!("this ends the scheduled backups of {name}; the existing ones stay in store {store}");

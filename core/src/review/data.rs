@@ -16,9 +16,9 @@ use super::{Finding, FindingCode, by_name};
 use crate::{
     data::{
         host_paths,
-        volumes::{backups, has, is_path, names, noun, successor, usage},
+        volumes::{backups, names, noun, successor, usage},
     },
-    model::{HostPath, Node, NodeId, Service, ServiceId, Slot, Stack, StackId, VolumeDriver},
+    model::{DataName, HostPath, Node, NodeId, Service, ServiceId, Slot, Stack, StackId, VolumeDriver},
     store::StoreView,
 };
 use mounts::DataMount;
@@ -124,7 +124,7 @@ impl<'a> DataReview<'a> {
         let paths = mounts
             .iter()
             .map(|it| it.location)
-            .filter(|it| needs_paths && is_path(it));
+            .filter(|it| needs_paths && DataName::parse(it).is_folder());
         let containers = self
             .services
             .iter()
@@ -172,8 +172,7 @@ impl<'a> DataReview<'a> {
                 ));
             }
         }
-        volumes
-            .retain(|name| !is_path(name) && !self.before.nodes().any(|node| has(self.before, node, name)));
+        volumes.retain(|name| DataName::parse(name).is_new_volume(self.before));
         volumes
     }
 

@@ -8,7 +8,7 @@ use crate::{
         self, identity,
         owners::{has_prefix, overlap, pattern},
     },
-    model::{ContainerSpec, Mount, MountSource, Node, Service, Slot, VolumeDriver, templates},
+    model::{ContainerSpec, DataName, Mount, MountSource, Node, Service, Slot, VolumeDriver, templates},
     store::StoreView,
 };
 use std::{
@@ -159,7 +159,7 @@ fn replacement(change: &Transition<'_>, old: &MountedData<'_>, new: &MountedData
     let kind = if new.is_new(change.before) { "the new " } else { "" };
     let remedy = match old.mount.source {
         // A volume that binds a folder is that folder, whatever its name is.
-        MountSource::Volume { .. } if !change.is_rollback && !volumes::is_path(&old.name) => {
+        MountSource::Volume { .. } if !change.is_rollback && DataName::parse(&old.name).is_volume() => {
             format!("; to keep using them, mount a volume with `name: {}`", old.name)
         }
         MountSource::Volume { .. }
@@ -318,9 +318,7 @@ impl<'a> MountedData<'a> {
 
     /// Returns whether this is a volume that a node has yet to create.
     fn is_new(&self, view: &StoreView) -> bool {
-        self.is_local
-            && !volumes::is_path(&self.name)
-            && !view.nodes().any(|node| volumes::has(view, node, &self.name))
+        self.is_local && DataName::parse(&self.name).is_new_volume(view)
     }
 
     fn may_be_filled(&self, view: &StoreView) -> bool {

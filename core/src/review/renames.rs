@@ -3,13 +3,11 @@
 //! `second_writers` refuses the cases that a stack's file proves. Here, only the user knows whether both should run.
 
 use super::{Finding, FindingCode, Transition, data::is_system};
+use crate::model::DataName;
 use crate::{
-    data::{
-        host_paths,
-        volumes::{
-            self,
-            writers::{writable_mounts, writes},
-        },
+    data::volumes::{
+        self,
+        writers::{writable_mounts, writes},
     },
     model::Service,
     request::second_writers::is_active,
@@ -79,8 +77,10 @@ fn common_data<'a>(view: &StoreView, old: &'a Service, new: &Service) -> Option<
             .all(|service| volumes::is_allowed(node, &service.spec.task))
     });
     let (data, _) = writable_mounts(&old.spec.task.container).find(|(data, mount)| {
+        let name = DataName::parse(data);
         !data.contains("{{")
-            && (!volumes::is_path(data) || (!is_system(data) && host_paths::is_data(view, data)))
+            && name.ties_to_node(view)
+            && (name.is_volume() || !is_system(data))
             && new.spec.task.container.mounts.contains(mount)
     })?;
     may_meet.then_some(data)

@@ -17,9 +17,9 @@ use directory::Unmarkable;
 use rules::{Ledger, Location};
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError, Volumes};
-use shoal_core::data::volumes::{identity, is_path, noun};
+use shoal_core::data::volumes::{identity, noun};
 use shoal_core::error_chain;
-use shoal_core::model::{DataId, DataRecord, MountSource, RestartCondition, VolumeDriver};
+use shoal_core::model::{DataId, DataName, DataRecord, MountSource, RestartCondition, VolumeDriver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -118,11 +118,11 @@ impl DataLedger {
         for (name, _, is_writable) in named_mounts(task) {
             let is_writer = is_writable && !task.own && !task.service_name.is_empty();
             let writer = is_writer.then(|| (task.service_name.clone(), identity::writer_number(&task.slot)));
-            if is_writer || !is_path(name) {
+            if is_writer || DataName::parse(name).is_volume() {
                 self.record(name, writer).await?;
             }
             let starts_by_itself = !task.own || task.spec.restart.condition != RestartCondition::None;
-            if is_path(name) && starts_by_itself {
+            if DataName::parse(name).is_folder() && starts_by_itself {
                 let location = Location::new(name);
                 if let Err(error) = self.run(move |ledger| Ok(ledger.record_disk(&location)?)).await {
                     tracing::warn!(

@@ -10,11 +10,10 @@ use crate::local::is_anonymous;
 use crate::tasks::disk::StoredState;
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError};
-use shoal_core::data::volumes::is_path;
 use shoal_core::error_chain;
 use shoal_core::model::{
-    DataId, DataRecord, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, NodeDescription, TaskState,
-    VolumeDriver,
+    DataId, DataName, DataRecord, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, NodeDescription,
+    TaskState, VolumeDriver,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -46,8 +45,9 @@ pub(crate) async fn on_disk(runtime: &Runtime) -> Result<DiskReport, VolumeError
     });
     let names = tokio::task::spawn_blocking(move || local_named(listed)).await;
     let mut names = names.or(Err(VolumeError::Stopped))?;
-    let (mut folders, mut recorded): (Vec<_>, Vec<_>) =
-        records.into_iter().partition(|(name, _)| is_path(name));
+    let (mut folders, mut recorded): (Vec<_>, Vec<_>) = records
+        .into_iter()
+        .partition(|(name, _)| DataName::parse(name).is_folder());
     names.extend(recorded.iter().map(|(name, _)| name.clone()));
     let volumes: BTreeSet<_> = names.into_iter().take(MAX_NODE_VOLUMES).collect();
     recorded.retain(|(name, _)| volumes.contains(name));

@@ -7,8 +7,8 @@ use crate::{
         volumes::{self, holds::is_lost, usage::DataUser},
     },
     model::{
-        Availability, Bytes, ContainerSpec, Handover, Mirror, MirrorPhase, Node, NodeId, Service, Slot, Task,
-        Timestamp,
+        Availability, Bytes, ContainerSpec, DataName, Handover, Mirror, MirrorPhase, Node, NodeId, Service,
+        Slot, Task, Timestamp,
     },
     plan::scheduler::transfer::Followers,
     store::StoreView,
@@ -44,7 +44,7 @@ impl<'a> Group<'a> {
     pub(crate) fn of(view: &'a StoreView, name: &str) -> Self {
         let data = |it: &'a Service| {
             volumes::raw_names(&it.spec.task.container)
-                .filter(|it| !volumes::is_path(it) || host_paths::is_data(view, it))
+                .filter(|name| DataName::parse(name).ties_to_node(view))
         };
         let mut group = Self {
             view,

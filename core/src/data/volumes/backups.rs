@@ -3,14 +3,14 @@
 use super::{
     has,
     holds::is_lost,
-    identity, is_path,
+    identity,
     policy::{Ownership, combine},
     raw_names, reports, usage,
 };
 use crate::{
     model::{
-        Backup, BackupHooks, BackupPolicy, BackupStore, NodeId, NodeState, OperationKind, Service, StackSpec,
-        VolumeOperation, templates,
+        Backup, BackupHooks, BackupPolicy, BackupStore, DataName, NodeId, NodeState, OperationKind, Service,
+        StackSpec, VolumeOperation, templates,
     },
     request::rejection::{Rejection, RejectionCode},
     store::{StoreView, resolve},
@@ -40,7 +40,7 @@ impl BackupSource {
 }
 
 pub fn repository_path(name: &str, replica: u32) -> String {
-    if !is_path(name) {
+    if DataName::parse(name).is_volume() {
         return format!("volumes/{name}/{replica}");
     }
     let base = name.rsplit('/').next().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Decides whether a task may create data on a node, or would then start empty while its data is elsewhere.
 
-use super::{backups, has, holds, identity, is_path, names, noun, raw_names, unclaimed, usage};
+use super::{backups, has, holds, identity, names, noun, unclaimed, usage};
 use crate::{
     data::{host_paths, mirror::placement::wait_reason},
     model::{ContainerSpec, Node, Service, Slot, Task, TaskSpec},
@@ -30,7 +30,7 @@ pub(crate) fn check_container(view: &StoreView, spec: &ContainerSpec, node: &Nod
             Rejection::new(RejectionCode::Conflict, reason).with_hint("use `shoal service run`, or --node")
         );
     }
-    for name in raw_names(spec).filter(|name| !is_path(name) && !has(view, node, name)) {
+    for name in super::raw_volume_names(spec).filter(|name| !has(view, node, name)) {
         let serves_replica = |other: &Node| {
             identity::record(other, name).is_some_and(|it| it.writers.values().any(|number| *number > 0))
                 || usage::users_on(view, &other.id)

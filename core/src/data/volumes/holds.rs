@@ -3,16 +3,17 @@
 //! An operation stops the tasks that use its volumes by evicting them. Their replacements stay unscheduled
 //! until it ends.
 
-use super::{DataLocation, identity, is_path, names, placement::DataWait, reports};
+use super::{DataLocation, identity, names, placement::DataWait, reports};
 use crate::{
     data::mirror::{self, placement},
     model::{
-        ClusterVolume, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec, VolumeOperation,
+        ClusterVolume, DataName, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec,
+        VolumeOperation,
     },
     plan::orchestrator::tasks::{is_live, is_stopped},
     store::StoreView,
 };
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 /// Returns whether an operation forbids the slot to run on the node.
 pub(crate) fn is_held(view: &StoreView, owner: (&ServiceId, &Slot), node: &NodeId, spec: &TaskSpec) -> bool {
@@ -216,9 +217,8 @@ fn used_volume<'a>(
         return None;
     }
     let mounted = names(view, owner, Some(node), spec);
-    let is_part = |source: &String, volume: &String| {
-        source == volume || (is_path(volume) && Path::new(source).starts_with(volume))
-    };
+    let is_part =
+        |source: &String, volume: &String| DataName::parse(volume).contains(DataName::parse(source));
     let mut volumes = operation.volumes.iter().map(|volume| &volume.name);
     volumes.find(|volume| mounted.iter().any(|source| is_part(source, volume)))
 }

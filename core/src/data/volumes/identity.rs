@@ -4,10 +4,10 @@
 //! released that identity, or if the node is removed. Missing data therefore still pins its tasks, and their
 //! assignments forbid the node to create it.
 
-use super::{is_path, raw_names};
+use super::raw_names;
 use crate::{
     model::{
-        ContainerSpec, DataId, DataRecord, MAX_DATA_WRITERS, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
+        ContainerSpec, DataId, DataName, DataRecord, MAX_DATA_WRITERS, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
         MAX_NODE_VOLUMES, MAX_RELEASED_DATA, Node, NodeDescription, Slot, Task,
     },
     store::StoreView,
@@ -63,14 +63,19 @@ pub(crate) fn to_mount(view: &StoreView, task: &Task, spec: &ContainerSpec) -> B
 /// released stays, as missing: the node has lost its own records, for example to an older image of its disk.
 pub(crate) fn merge(stored: Option<&NodeDescription>, reported: &mut NodeDescription) {
     let released = std::mem::take(&mut reported.released_data);
-    let mut folders = reported.data.keys().filter(|name| is_path(name)).count();
+    let mut folders = reported
+        .data
+        .keys()
+        .filter(|name| DataName::parse(name).is_folder())
+        .count();
     for (name, old) in stored.into_iter().flat_map(|stored| &stored.data) {
+        let is_folder = DataName::parse(name).is_folder();
         match reported.data.get(name) {
             _ if released.contains(&old.id) => continue,
             Some(new) if new.id == old.id => continue,
             Some(_) => {}
-            None if is_path(name) && folders < MAX_HOST_PATHS => folders += 1,
-            None if !is_path(name) && reported.volumes.len() < MAX_NODE_VOLUMES => {
+            None if is_folder && folders < MAX_HOST_PATHS => folders += 1,
+            None if !is_folder && reported.volumes.len() < MAX_NODE_VOLUMES => {
                 reported.volumes.insert(name.clone());
             }
             // A full report is truncated, so an absent name proves nothing.

@@ -3,10 +3,10 @@
 //! If services share a volume or directory, directly or through a third service, their replicas with the same
 //! number run on one node. If they share a compose project directory, all their replicas run on one node.
 
-use super::{DataLocation, existing_location, holds, identity, is_path, names, project_volumes, unclaimed};
+use super::{DataLocation, existing_location, holds, identity, names, project_volumes, unclaimed};
 use crate::{
     data::host_paths,
-    model::{HostPath, Service, Slot, Task, TaskSpec},
+    model::{DataName, HostPath, Service, Slot, Task, TaskSpec},
     plan::orchestrator::{global, tasks::is_live},
     store::StoreView,
 };
@@ -42,7 +42,7 @@ pub(crate) fn sharers<'a>(
     };
     let data_of = |owner: &Service, spec: &TaskSpec| {
         let mut names = names(view, (&owner.id, slot), None, spec);
-        names.retain(|name| !is_path(name) || host_paths::is_data(view, name));
+        names.retain(|name| DataName::parse(name).ties_to_node(view));
         names
     };
     let mut reached = data_of(service, spec);
@@ -96,7 +96,8 @@ pub(super) fn location(
             true => first_assigned(view, view.tasks_of_service(&sharer.service.id), &sharer.name),
             false => first_assigned(view, view.tasks_of_slot(&sharer.service.id, slot), &sharer.name),
         }?;
-        (!is_path(&sharer.name) || leads(view, sharer, &location, service)).then(|| sharer.at(location))
+        (DataName::parse(&sharer.name).is_volume() || leads(view, sharer, &location, service))
+            .then(|| sharer.at(location))
     });
     assigned.or_else(|| {
         let replicas = view

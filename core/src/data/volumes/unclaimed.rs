@@ -2,12 +2,11 @@
 //! name.
 
 use super::{
-    DataLocation, creation::has_written, has, holds, identity, is_allowed, is_path, names, noun,
-    owners::has_prefix, raw_names, successor, writers::writable_mounts,
+    DataLocation, creation::has_written, has, holds, identity, is_allowed, names, noun, owners::has_prefix,
+    raw_names, successor, writers::writable_mounts,
 };
 use crate::{
-    data::host_paths,
-    model::{Mode, MountSource, Node, NodeId, Service, Slot, Task, TaskSpec, VolumeNode},
+    model::{DataName, Mode, MountSource, Node, NodeId, Service, Slot, Task, TaskSpec, VolumeNode},
     plan::orchestrator::tasks::is_live,
     store::StoreView,
 };
@@ -69,7 +68,9 @@ pub(super) fn could_mean(
 ) -> bool {
     match evidence(view, service, slot, spec, node, name) {
         Some(Evidence::Written | Evidence::WrittenElsewhere | Evidence::Excluded) => true,
-        Some(Evidence::Used | Evidence::Filled) if *slot == Slot::Replica(1) && !is_path(name) => {
+        Some(Evidence::Used | Evidence::Filled)
+            if *slot == Slot::Replica(1) && DataName::parse(name).is_volume() =>
+        {
             identity::record(node, name)
                 .is_some_and(|record| record.writers.values().all(|number| *number > 0))
         }
@@ -103,7 +104,7 @@ fn evidence(
         {
             None
         }
-        _ if is_path(name) && !host_paths::is_data(view, name) => None,
+        _ if !DataName::parse(name).ties_to_node(view) => None,
         _ if !holds::is_stray(view, node, name) => Some(Evidence::Used),
         _ if identity::record(node, name).is_some_and(|it| !it.filled) => Some(Evidence::Empty),
         _ => Some(Evidence::Filled),
@@ -134,7 +135,7 @@ fn needs_this_copy(
     let mut writers = identity::record(node, name)
         .into_iter()
         .flat_map(|record| &record.writers);
-    !is_path(name)
+    DataName::parse(name).is_volume()
         && writers.any(|(writer, number)| {
             // `sharing` decides between the services of a stack that still share the volume.
             Slot::Replica(*number) == *slot && !is_sibling(writer) && (only_reads || has_same_prefix(writer))

@@ -1,9 +1,9 @@
 //! Determines which services use which volumes on a node, and which volumes must therefore stay together.
 
-use super::{has, identity::enclosing, is_path, names, raw_names};
+use super::{has, identity::enclosing, names, raw_names};
 use crate::{
     data::host_paths,
-    model::{DataRecord, HostPath, Node, NodeId, Service, Slot},
+    model::{DataName, DataRecord, HostPath, Node, NodeId, Service, Slot},
     plan::orchestrator::tasks::{is_live, is_stopping},
     request::limits::MAX_OPERATION_VOLUMES,
     store::StoreView,
@@ -80,7 +80,9 @@ pub(crate) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service
 /// one that Shoal created, that is the outermost such directory.
 fn volume_of(view: &StoreView, node: &Node, name: String) -> Option<String> {
     let dirs = Path::new(&name).ancestors().filter_map(Path::to_str);
-    let held = dirs.filter(|dir| is_path(dir) && host_paths::state(node, dir) >= Some(HostPath::Held));
+    let held = dirs.filter(|dir| {
+        DataName::parse(dir).is_folder() && host_paths::state(node, dir) >= Some(HostPath::Held)
+    });
     let volume = held.last().map(str::to_owned).unwrap_or(name);
     has(view, node, &volume).then_some(volume)
 }

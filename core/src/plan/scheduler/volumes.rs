@@ -14,7 +14,8 @@ use crate::{
         placement::{self, DataPlacement},
     },
     model::{
-        Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode, constraint,
+        Availability, DataName, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode,
+        constraint,
     },
     plan::{draft::Draft, orchestrator::sharing},
     store::StoreView,
@@ -238,12 +239,12 @@ fn describe_wait(
 ) -> String {
     let host = node.name();
     let volume = &location.volume;
-    let (kind, remove) = match volumes::is_path(volume) {
-        true => (
+    let (kind, remove) = match DataName::parse(volume) {
+        DataName::Folder(_) => (
             "folder",
             format!("rename the folder there and forget it (shoal volume --node {host} forget {volume})"),
         ),
-        false => (
+        DataName::Volume(_) => (
             "volume",
             format!("remove the volume there (shoal volume --node {host} rm {volume})"),
         ),

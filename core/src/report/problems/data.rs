@@ -3,7 +3,7 @@
 use super::{Problem, Subject};
 use crate::{
     data::volumes::{self, backups, identity},
-    model::{BackupStatus, Node, NodeState, calendar::format_utc},
+    model::{BackupStatus, DataName, Node, NodeState, calendar::format_utc},
     request::second_writers,
     store::StoreView,
 };
@@ -57,8 +57,9 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
 /// Returns the node's volumes to which a replica wrote before it got another volume of that name on another node.
 fn second_copies(view: &StoreView, node: &Node) -> Vec<Problem> {
     let records = node.description.iter().flat_map(|it| &it.data);
-    let current =
-        records.filter(|(name, it)| it.filled && !volumes::is_path(name) && volumes::has(view, node, name));
+    let current = records.filter(|(name, it)| {
+        it.filled && DataName::parse(name).is_volume() && volumes::has(view, node, name)
+    });
     let problems = current.filter_map(|(name, record)| {
         record.writers.iter().find_map(|(writer, number)| {
             let homes = &view.service_by_name(writer)?.volume_nodes;

@@ -10,7 +10,7 @@ use crate::{
         },
         volumes::{self, identity, owners::has_options},
     },
-    model::{Bytes, DataId, Mirror, MirrorPhase, MountSource, NodeId, PROJECT_FOLDER_LABEL},
+    model::{Bytes, DataId, DataName, Mirror, MirrorPhase, MountSource, NodeId, PROJECT_FOLDER_LABEL},
     request::{
         Request, Response, StackAction, StackSettingChange,
         transaction::{PlanResult, Transaction},
@@ -226,7 +226,7 @@ fn create(tx: &mut Transaction<'_>, name: &str, size: u64, probes: &mut Probes) 
 
 fn check_mounts(view: &StoreView, name: &str) -> Result<(), String> {
     let plain = "only a named volume without a driver, options or a template can be mirrored";
-    if volumes::is_path(name)
+    if DataName::parse(name).is_folder()
         || volumes::usage::users(view).any(|it| {
             it.volumes.contains(name)
                 && !volumes::raw_names(&it.service.spec.task.container).any(|it| it == name)

@@ -9,7 +9,7 @@ use crate::{
             usage::{self, DataUser},
         },
     },
-    model::{Backup, BackupPolicy, Node, NodeId, OperationKind, OperationVolume},
+    model::{Backup, BackupPolicy, DataName, Node, NodeId, OperationKind, OperationVolume},
     plan::scheduler::transfer::Followers,
     request::{
         rejection::{Rejection, RejectionCode},
@@ -51,7 +51,7 @@ pub(super) fn move_volumes(
         let message = format!("node {} already has {}", from.name(), describe(&names));
         return Err(Rejection::new(RejectionCode::Conflict, message));
     }
-    for path in names.iter().filter(|name| volumes::is_path(name)) {
+    for path in names.iter().filter(|name| DataName::parse(name).is_folder()) {
         check_folder_move(view, path, target)?;
     }
     if let Some(name) = names.iter().find(|name| volumes::reports(target, name)) {
@@ -222,7 +222,7 @@ fn restored_volume(view: &StoreView, volume: &RestoredVolume) -> PlanResult<Oper
                 .or_else(|| Some(holders.find(is_free)?.id.clone()))
                 .or(recorded)
         }
-        (None, None, _) if volumes::is_path(name) => {
+        (None, None, _) if DataName::parse(name).is_folder() => {
             let message = format!("expected a volume name for the copy, found the path {name}");
             return Err(Rejection::new(RejectionCode::Invalid, message));
         }

@@ -6,9 +6,9 @@ use super::{
     subject,
 };
 use crate::{
-    data::volumes::{backups::stack_policies, has, is_path, policy::default_policy, raw_names},
+    data::volumes::{backups::stack_policies, policy::default_policy, raw_names},
     model::{
-        BackupHooks, BackupPolicy, ContainerSpec, HostPath, MountSource, Service, Slot, StackSpec,
+        BackupHooks, BackupPolicy, ContainerSpec, DataName, HostPath, MountSource, Service, Slot, StackSpec,
         VolumeDriver, templates,
     },
     review::{Finding, FindingCode},
@@ -34,7 +34,7 @@ pub fn of_driver(name: &str, driver: &VolumeDriver) -> Option<String> {
 
 /// Returns the warnings for giving a volume a policy of its own. `is_new` is whether the caller creates the volume next.
 pub fn of_volume_policy(view: &StoreView, name: &str, policy: &BackupPolicy, is_new: bool) -> Vec<String> {
-    let absent = (!view.nodes().any(|node| has(view, node, name))).then(|| { let (services, survey) = (Vec::from_iter(view.services().map(|it| &**it)), Survey::default());
+    let absent = (!DataName::parse(name).exists(view)).then(|| { let (services, survey) = (Vec::from_iter(view.services().map(|it| &**it)), Survey::default());
         let mounts = DataMount::all(&services, &survey);
         match mounts.iter().filter(|it| it.name == name).find_map(|it| it.external.as_ref()) {
             Some(reason) => Some(not_on_disk(name, reason)),
@@ -161,7 +161,9 @@ fn anonymous_targets<'a>(service: &'a Service, survey: &'a Survey) -> Vec<&'a St
 
 fn unused_settings(stack: &StackSpec, mounts: &[DataMount<'_>]) -> Vec<String> {
     let backups = &stack.backups;
-    let is_covered = |it: &&DataMount<'_>| it.external.is_none() && !(is_path(it.name) && it.mount.read_only);
+    let is_covered = |it: &&DataMount<'_>| {
+        it.external.is_none() && !(DataName::parse(it.name).is_folder() && it.mount.read_only)
+    };
     let covered: BTreeSet<&String> = mounts
         .iter()
         .filter(is_covered)

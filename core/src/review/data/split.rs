@@ -8,12 +8,12 @@ use crate::{
     data::{
         host_paths,
         volumes::{
-            creation, identity, is_allowed, is_path, names,
+            creation, identity, is_allowed, names,
             placement::{self, DataPlacement},
             project_volumes,
         },
     },
-    model::{Availability, HostPath, MountSource, Node, Service, Slot, constraint},
+    model::{Availability, DataName, HostPath, MountSource, Node, Service, Slot, constraint},
     review::{Finding, FindingCode},
     store::StoreView,
 };
@@ -105,7 +105,7 @@ impl<'a> Layout<'a> {
             // An agent that binds a host folder on every node expects that node's files.
             users
                 .iter()
-                .all(|it| is_path(it.name) && it.service.spec.mode.is_global())
+                .all(|it| DataName::parse(it.name).is_folder() && it.service.spec.mode.is_global())
         } else {
             let group = self.group(writer.service);
             users.iter().all(|it| self.has_project_folder(it.service))
@@ -176,7 +176,7 @@ impl<'a> Layout<'a> {
             .before
             .nodes()
             .filter(|node| identity::of(node, name).is_some());
-        !is_path(name)
+        DataName::parse(name).is_volume()
             || adopters.count() == 1
             || self
                 .review

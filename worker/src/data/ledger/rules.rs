@@ -5,8 +5,7 @@ use super::entries::{Entries, Entry, Proof};
 use super::mounts::{MountFacts, disks_below, is_mounted};
 use super::{DataSurvey, LedgerError};
 use crate::data::host_paths::PathProbe;
-use shoal_core::data::volumes::is_path;
-use shoal_core::model::{DataId, DataRecord, IdGen, MAX_DATA_WRITERS};
+use shoal_core::model::{DataId, DataName, DataRecord, IdGen, MAX_DATA_WRITERS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -41,7 +40,7 @@ impl Location {
     }
 
     fn host_folder(&self) -> Option<PathBuf> {
-        let own = || is_path(&self.name).then(|| PathBuf::from(&self.name));
+        let own = || DataName::parse(&self.name).folder().map(PathBuf::from);
         self.bound_dir.clone().or_else(own)
     }
 }
@@ -125,13 +124,14 @@ impl Ledger {
             && let Some(probe) = self.probe(at)
         {
             let _guard = lock();
-            let exists = is_path(&at.name) || self.volumes_dir.join(&at.name).exists();
+            let exists = DataName::parse(&at.name).is_folder() || self.volumes_dir.join(&at.name).exists();
             is_new = exists && !self.is_data(&at.name)?;
             if is_new {
                 // A mark without an entry is on a disk from another machine, or from before a reinstallation.
                 let released = self.entries.released()?;
                 let mark = read_mark(&self.dir(at), &at.name).filter(|mark| !released.contains(&mark.id));
-                let is_supplied = is_path(&at.name) && !probe.on_network && has_files(&self.dir(at));
+                let is_supplied =
+                    DataName::parse(&at.name).is_folder() && !probe.on_network && has_files(&self.dir(at));
                 self.identify(at, probe, mark.unwrap_or_else(|| new_mark(None)), is_supplied)?;
             }
         }
@@ -223,7 +223,9 @@ impl Ledger {
                 }
             }
             (Err(_), false) => {
-                if !is_path(&at.name) && self.volumes_dir.join(&at.name).join("volume.json").exists() {
+                if DataName::parse(&at.name).is_volume()
+                    && self.volumes_dir.join(&at.name).join("volume.json").exists()
+                {
                     std::fs::create_dir_all(dir)?;
                 }
                 self.release(&at.name, expected)?;

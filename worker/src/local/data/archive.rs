@@ -11,7 +11,8 @@ use shoal_agent_runtime::volumes::{DataPlace, Volumes};
 use shoal_api::convert::{Details, status};
 use shoal_api::limits::{CHUNK_BYTES, STREAM_CHUNKS};
 use shoal_api::v1::{self, ErrorCode, volume_export_response::Response, volume_import_request::Request};
-use shoal_core::data::volumes::{is_path, noun};
+use shoal_core::data::volumes::noun;
+use shoal_core::model::DataName;
 use shoal_core::model::MAX_HOST_PATH_BYTES;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -107,7 +108,7 @@ impl NodeData {
     }
 
     async fn exportable(&self, name: &str) -> JobResult<DataSource> {
-        if is_path(name) && !self.is_data_folder(name).await? {
+        if DataName::parse(name).is_folder() && !self.is_data_folder(name).await? {
             return Err(JobFailure(format!(
                 "{name} is not a data folder of this node; list them with `shoal volume ls --cluster`"
             )));
@@ -138,7 +139,7 @@ impl NodeData {
     /// Checks an import before its archive is read. Returns the data, and whether it has files.
     async fn importable(&self, options: &v1::VolumeImportOptions) -> JobResult<(DataSource, bool)> {
         let name = &options.name;
-        let is_foreign = is_path(name) && !self.is_data_folder(name).await?;
+        let is_foreign = DataName::parse(name).is_folder() && !self.is_data_folder(name).await?;
         let source = self.source(name).await?;
         let has_files = self.has_files(&source).await?;
         if (is_foreign && has_files) || self.runtime.volumes().is_protected(source.place.clone()).await? {
@@ -146,7 +147,7 @@ impl NodeData {
                 "{name} is not only a service's data, so an import does not replace it; choose a data folder or an empty one"
             )));
         }
-        if is_path(name) && self.worker.is_none() {
+        if DataName::parse(name).is_folder() && self.worker.is_none() {
             return Err(JobFailure(
                 "this node is in no cluster, so it has no data folders; import into a volume".to_owned(),
             ));

@@ -5,8 +5,7 @@ use crate::{data::ledger::DataLedger, local::WorkerView};
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::volumes::{DataPlace, VolumeError};
 use shoal_agent_runtime::{ContainerId, ContainerState, DataUser, Runtime};
-use shoal_core::data::volumes::is_path;
-use shoal_core::model::{DataId, HostPath, VolumeDriver};
+use shoal_core::model::{DataId, DataName, HostPath, VolumeDriver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -51,7 +50,7 @@ impl DataSource {
 
     /// Returns the paths by which a container can mount the files.
     pub(super) fn dirs(&self) -> impl Iterator<Item = PathBuf> {
-        let named = Some(&self.description.name).filter(|name| is_path(name));
+        let named = Some(&self.description.name).filter(|name| DataName::parse(name).is_folder());
         let named = named.or(self.description.bound_dir.as_ref()).map(PathBuf::from);
         named.into_iter().chain(self.dir.clone())
     }
@@ -142,7 +141,7 @@ impl NodeData {
             .await?
             .0
             .into_keys()
-            .filter(|name| is_path(name));
+            .filter(|name| DataName::parse(name).is_folder());
         let held = self
             .host_paths()
             .into_iter()
@@ -169,7 +168,7 @@ impl NodeData {
             name: name.to_owned(),
             ..Description::default()
         };
-        if is_path(name) {
+        if DataName::parse(name).is_folder() {
             description.is_project = self.host_paths().get(name) == Some(&HostPath::Project);
             return Ok(folder(name, description).await);
         }

@@ -4,8 +4,7 @@ use super::sources::{DataSource, NodeData};
 use super::{JobFailure, JobResult};
 use crate::data::host_paths::Action;
 use shoal_agent_runtime::volumes::{DataPlace, Destination, VolumeSpec};
-use shoal_core::data::volumes::is_path;
-use shoal_core::model::{DataId, VolumeDriver};
+use shoal_core::model::{DataId, DataName, VolumeDriver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -74,7 +73,11 @@ impl NodeData {
         let kept = volumes.install(operation, suffix("before", time)).await?;
         for Destination { name, is_project, .. } in destinations {
             self.ledger.adopt(&name, ids.get(&name).cloned()).await?;
-            if let Some(worker) = self.worker.as_ref().filter(|_| is_path(&name)) {
+            if let Some(worker) = self
+                .worker
+                .as_ref()
+                .filter(|_| DataName::parse(&name).is_folder())
+            {
                 let action = if is_project { Action::Claim } else { Action::Hold };
                 worker.storage.host_paths.inspect(vec![name], action).await?;
             }
@@ -101,17 +104,18 @@ impl NodeData {
             "setting an outdated copy of a volume aside"
         );
         let mut names = Vec::from_iter(self.nested(source, None).await?);
-        names.retain(|inner| is_path(inner) && is_path(name));
+        names.retain(|inner| DataName::parse(inner).is_folder() && DataName::parse(name).is_folder());
         names.push(name.clone());
         // After a loss, a volume that binds a folder is renamed so that the user can still mount it.
-        let takes_folder = is_path(name) || (is_moved && source.description.bound_dir.is_some());
+        let takes_folder =
+            DataName::parse(name).is_folder() || (is_moved && source.description.bound_dir.is_some());
         // Other files in the place of a missing folder are not the copy.
         if takes_folder && self.ledger.verify(name, None).await.is_ok() {
             volumes
                 .set_aside(source.place.clone(), suffix.clone(), false)
                 .await?;
         }
-        if !is_path(name) {
+        if DataName::parse(name).is_volume() {
             if takes_folder {
                 volumes.destroy(name, &[], false).await?;
             }
@@ -121,7 +125,11 @@ impl NodeData {
         }
         for name in names {
             self.ledger.release(&name).await?;
-            if let Some(worker) = self.worker.as_ref().filter(|_| is_path(&name)) {
+            if let Some(worker) = self
+                .worker
+                .as_ref()
+                .filter(|_| DataName::parse(&name).is_folder())
+            {
                 worker.storage.host_paths.forget(&name).await?;
             }
         }

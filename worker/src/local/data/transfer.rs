@@ -7,7 +7,8 @@ use bytes::BytesMut;
 use shoal_agent_runtime::volumes::{DataPlace, Destination};
 use shoal_api::limits::CHUNK_BYTES;
 use shoal_api::v1::{self, StaleReason};
-use shoal_core::data::volumes::{is_path, noun};
+use shoal_core::data::volumes::noun;
+use shoal_core::model::DataName;
 use shoal_data_protocol::{Command, DataProcess, Event, Job, Outcome};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -67,7 +68,10 @@ impl DataJob {
                 .check_movable(source.existing_dir()?)
                 .await?;
             let nested = data.nested(source, None).await?;
-            if let Some(inner) = nested.iter().find(|inner| !is_path(inner) || !is_path(name)) {
+            if let Some(inner) = nested
+                .iter()
+                .find(|inner| DataName::parse(inner).is_volume() || DataName::parse(name).is_volume())
+            {
                 return Err(JobFailure(format!(
                     "{name} has the files of {} {inner} too, so it cannot be moved",
                     noun(inner)
@@ -156,7 +160,7 @@ impl DataJob {
         // A task that was rejected here for lack of the folder has left a volume that binds it.
         let is_other = match &source.description.bound_dir {
             Some(dir) => original.as_ref().and_then(|it| it.bound_dir.as_ref()) != Some(dir),
-            None => exists && !is_path(name),
+            None => exists && DataName::parse(name).is_volume(),
         };
         if is_other && !replaces {
             return Err(JobFailure(format!(
@@ -196,7 +200,7 @@ impl DataJob {
             "is on a network file system; choose another node".to_owned()
         } else if !self.data().has_files(source).await? {
             return self.stopped_users(std::slice::from_ref(source)).await.map(drop);
-        } else if is_path(name) {
+        } else if DataName::parse(name).is_folder() {
             "already has files; rename it there, or choose another node".to_owned()
         } else {
             format!(
