@@ -40,7 +40,11 @@ impl v1::UpdateClusterRequest {
         }
         given.routing = given.routing.or(current.routing);
         given.dashboard_host = given.dashboard_host.or(current.dashboard_host);
-        given.backup = given.backup.or(current.backup).filter(|_| !self.remove_backup);
+        given.backup = if self.remove_backup {
+            None
+        } else {
+            given.backup.or(current.backup)
+        };
         ClusterSpec::try_from(given)
     }
 }

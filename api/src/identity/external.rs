@@ -229,5 +229,6 @@ pub(super) fn subject_issue_time(certificate: &X509Certificate<'_>) -> Option<Wa
 fn unit_value<'a>(certificate: &'a X509Certificate<'_>, prefix: &str) -> Option<&'a str> {
     let units = certificate.subject().iter_organizational_unit();
     let mut values = units.filter_map(|unit| unit.as_str().ok()?.strip_prefix(prefix));
-    values.next().filter(|_| values.next().is_none())
+    let value = values.next()?;
+    values.next().is_none().then_some(value)
 }

@@ -60,7 +60,7 @@ pub(crate) fn policy(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Backu
     for error in shoal_core::request::validate::backup::check_policy(&field.path, &policy) {
         reader.error(&Field::new(field.node, error.field), error.message);
     }
-    Some(policy).filter(|_| !reader.report.has_error_within(&field.path))
+    (!reader.report.has_error_within(&field.path)).then_some(policy)
 }
 
 fn retention(reader: &mut Reader<'_>, field: &Field<'_>) -> Retention {

@@ -186,7 +186,10 @@ fn deepest_match(tree: &Node, start: &str, path: &str) -> (Location, String) {
 
 /// Returns the rest of `path` if it starts with the whole key `key`.
 fn strip_key<'a>(path: &'a str, key: &str) -> Option<&'a str> {
-    let tail = path.strip_prefix(key).filter(|_| !key.is_empty())?;
+    if key.is_empty() {
+        return None;
+    }
+    let tail = path.strip_prefix(key)?;
     (tail.is_empty() || tail.starts_with(['.', '['])).then_some(tail)
 }
 

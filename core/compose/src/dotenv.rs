@@ -107,7 +107,10 @@ impl<'a> Scanner<'a> {
             _ => body,
         };
         let body_start = line.len() - body.len();
-        let separator = body.find('=').filter(|_| raw).or_else(|| body.find(['=', ':']));
+        let separator = match body.find('=') {
+            Some(index) if raw => Some(index),
+            _ => body.find(['=', ':']),
+        };
         let name_length = separator.unwrap_or(body.len());
         let name = body[..name_length].trim();
         // A bare name may be followed by a comment.
@@ -258,7 +261,10 @@ fn unescape(text: &str) -> String {
 
 /// Splits the three octal digits that follow `\0` from `text`.
 fn octal_escape(text: &str) -> Option<(char, &str)> {
-    let (digits, rest) = text.split_at_checked(3).filter(|_| !text.starts_with('+'))?;
+    if text.starts_with('+') {
+        return None;
+    }
+    let (digits, rest) = text.split_at_checked(3)?;
     Some((char::from(u8::from_str_radix(digits, 8).ok()?), rest))
 }
 

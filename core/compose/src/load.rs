@@ -197,7 +197,9 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
         if options.traefik_labels || !options.skip_interpolation {
             traefik::translate(&mut reader, &mut tree, options.traefik_labels);
         }
-        if let Some(name) = selection.name.as_ref().filter(|_| !options.skip_interpolation) {
+        if let Some(name) = &selection.name
+            && !options.skip_interpolation
+        {
             set_name(&mut tree, name, options.name.is_none());
         }
         loaded.merged = render(

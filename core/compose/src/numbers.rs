@@ -11,8 +11,8 @@ pub(crate) fn normalize_number(text: &str) -> Option<String> {
     let bare = text.replace('_', "");
     parse_integer(&bare).map(|number| number.to_string()).or_else(|| {
         let in_decimal = bare.chars().all(|c| c.is_ascii_digit() || "+-.eE".contains(c));
-        let number = bare.parse::<f64>().ok().filter(|number| number.is_finite());
-        number.filter(|_| in_decimal).map(format_float)
+        let number = bare.parse::<f64>().ok().filter(|number| number.is_finite())?;
+        in_decimal.then(|| format_float(number))
     })
 }
 

@@ -61,7 +61,9 @@ pub(crate) fn within<'a>(path: &'a str, dir: &str) -> Option<&'a str> {
 pub(crate) fn mark_project_binds(root: &mut Node, resolve: &dyn Fn(&str, Origin) -> Option<String>) {
     let mark = |scalar: &mut Scalar, end: usize| {
         let source = &scalar.text[..end];
-        if let Some(path) = resolve(source, scalar.origin).filter(|_| source.starts_with(['/', '~'])) {
+        if let Some(path) = resolve(source, scalar.origin)
+            && source.starts_with(['/', '~'])
+        {
             // A colon would end the source in the short syntax.
             if end == scalar.text.len() || !path.contains(':') {
                 scalar.text.replace_range(..end, &path);

@@ -201,9 +201,8 @@ fn finish(
         // Drop the per-node maximum: a global service has one task per node, which satisfies any maximum.
         draft.deploy.placement.max_replicas_per_node = 0;
     }
-    if let Some(field) = network
-        .static_address
-        .filter(|_| mode.replicas().is_none_or(|count| count > 1))
+    if let Some(field) = network.static_address
+        && mode.replicas().is_none_or(|count| count > 1)
     {
         reader.warn(
             &field,

@@ -48,8 +48,11 @@ pub(crate) fn translate(reader: &mut Reader<'_>, tree: &mut Node, is_requested: 
     let settings = entries_mut(tree, EXTENSION)
         .and_then(|all| all.extract_if(.., |it| it.key == "traefik").next())
         .map(|it| it.value);
+    if !is_requested && settings.is_none() {
+        return;
+    }
     let at = tree.at;
-    let Some(services) = entries_mut(tree, "services").filter(|_| is_requested || settings.is_some()) else {
+    let Some(services) = entries_mut(tree, "services") else {
         return;
     };
     let all = match Setup::read(services, settings.as_ref())

@@ -177,7 +177,10 @@ fn shown_scope(spec: &NetworkSpec, dialect: Dialect) -> &'static str {
 /// get IPv6 addresses either way.
 fn shown_v6(network: &Network, dialect: Dialect) -> Option<IpNet> {
     let is_hidden = dialect == Dialect::Engine && network.spec.ipv6_names == Some(false);
-    network.status.v6.filter(|_| !is_hidden).map(IpNet::V6)
+    if is_hidden {
+        return None;
+    }
+    network.status.v6.map(IpNet::V6)
 }
 
 fn shown_subnets(network: &Network, dialect: Dialect) -> impl Iterator<Item = IpNet> {

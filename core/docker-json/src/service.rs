@@ -119,12 +119,11 @@ fn write_update_status(status: &UpdateStatus, dialect: Dialect) -> Value {
 
 /// Writes `JobStatus`. Only a new run updates a job, so its update time is the time of the last run.
 fn write_job_status(service: &Service, dialect: Dialect) -> Value {
-    let run = service
-        .automation
-        .job
-        .runs
-        .last()
-        .filter(|_| service.is_scheduled());
+    let run = if service.is_scheduled() {
+        service.automation.job.runs.last()
+    } else {
+        None
+    };
     let (number, time) = run.map_or((service.revision, service.meta.updated_at), |run| {
         (run.number, run.started_at)
     });

@@ -448,7 +448,9 @@ impl CopySources {
             }
         }
         let is_one_repository = given.len() == 1 && sorted.repositories.len() == 1;
-        if let Some(checksum) = checksum.filter(|_| !is_one_repository) {
+        if let Some(checksum) = checksum
+            && !is_one_repository
+        {
             validate_checksum(checksum, (given.len(), sorted.urls.len()))?;
             sorted.checksum = Some(checksum.to_owned());
         }

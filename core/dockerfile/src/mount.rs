@@ -176,7 +176,11 @@ pub(crate) fn parse(
                     id => id.to_owned(),
                 },
                 sharing: options.sharing.unwrap_or_default(),
-                from: from.filter(|_| is_seeded).map(|from| (from, source)),
+                from: if is_seeded {
+                    from.map(|from| (from, source))
+                } else {
+                    None
+                },
                 owner,
                 mode: options.mode.unwrap_or(0o755),
             };

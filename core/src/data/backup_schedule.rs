@@ -75,7 +75,11 @@ impl BackupStatus {
             let backoff = FIRST_RETRY.saturating_mul(2_u32.saturating_pow(self.failures - 1));
             return has_passed(self.attempted_at, backoff.min(every), now);
         }
-        let last = self.last.as_ref().filter(|_| self.store == policy.store);
+        let last = if self.store == policy.store {
+            self.last.as_ref()
+        } else {
+            None
+        };
         // Measure from the end of the attempt: a backup that takes longer than the interval must not run
         // continuously, and the node's clock may differ from the leader's.
         last.is_none() || self.has_unsaved_restore() || has_passed(self.attempted_at, every, now)

@@ -101,10 +101,9 @@ pub(crate) fn required(view: &StoreView, spec: &ContainerSpec, constraints: &[Co
 /// Returns the services of the stack that have bind mounts, and must run on the node of this one's only task: because
 /// they share its namespaces or a volume, or have a `near` rule.
 pub(crate) fn followers<'a>(view: &'a StoreView, service: &Service) -> Vec<&'a Arc<Service>> {
-    let stack = service
-        .stack
-        .iter()
-        .filter(|_| service.spec.mode.replicas() == Some(1));
+    if service.spec.mode.replicas() != Some(1) {
+        return Vec::new();
+    }
     let follows = |other: &Service| {
         let rules = &other.spec.automation.affinity;
         let mut names = volumes::raw_volume_names(&other.spec.task.container);
@@ -114,7 +113,10 @@ pub(crate) fn followers<'a>(view: &'a StoreView, service: &Service) -> Vec<&'a A
                 .any(|owner| owner.id == service.id)
             || names.any(|name| volumes::raw_names(&service.spec.task.container).any(|own| own == name))
     };
-    let others = stack.flat_map(|stack| view.services_of_stack(stack));
+    let others = service
+        .stack
+        .iter()
+        .flat_map(|stack| view.services_of_stack(stack));
     others
         .filter(|other| binds(&other.spec.task.container).next().is_some() && other.id != service.id)
         .filter(|other| is_movable(other) && follows(other))

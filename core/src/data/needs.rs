@@ -205,14 +205,18 @@ impl<'a> Needs<'a> {
 
     /// Keeps everything while a restored cluster is on hold, since its store lacks the deploys after the backup.
     fn held(&self, present: &BTreeSet<String>) -> BTreeMap<String, Need> {
-        let held = present.iter().filter(|_| self.view.is_on_hold());
-        held.map(|name| {
-            (
-                name.clone(),
-                Need::new(false, "the restored cluster until it is resumed"),
-            )
-        })
-        .collect()
+        if !self.view.is_on_hold() {
+            return BTreeMap::new();
+        }
+        present
+            .iter()
+            .map(|name| {
+                (
+                    name.clone(),
+                    Need::new(false, "the restored cluster until it is resumed"),
+                )
+            })
+            .collect()
     }
 }
 
@@ -290,9 +294,12 @@ impl NeededSpec<'_> {
 
     /// Returns whether a schedule or the autoscaler can start a task with the node's copy of the volume.
     fn wakes_with(&self, view: &StoreView, node: &Node, volume: &str) -> bool {
-        let Some(service) = self.service.filter(|_| self.origin == Origin::Service) else {
+        let Some(service) = self.service else {
             return false;
         };
+        if self.origin != Origin::Service {
+            return false;
+        }
         let automation = &service.spec.automation;
         let is_scheduled = automation.schedule.is_some() && !service.automation.job.suspended;
         let recorded = || {

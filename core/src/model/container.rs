@@ -404,7 +404,7 @@ impl VolumeDriver {
             .get("o")?
             .split(',')
             .any(|flag| matches!(flag, "bind" | "rbind"));
-        options.get("device").filter(|_| is_bind)
+        if is_bind { options.get("device") } else { None }
     }
 }
 

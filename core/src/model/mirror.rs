@@ -115,9 +115,12 @@ pub enum Handover {
 
 impl Mirror {
     pub fn copies(&self) -> impl Iterator<Item = &MirrorCopy> {
-        std::iter::once(&self.primary)
-            .chain(&self.standby)
-            .filter(|_| self.phase != MirrorPhase::Ended)
+        let mut copies = Vec::new();
+        if self.phase != MirrorPhase::Ended {
+            copies.push(&self.primary);
+            copies.extend(&self.standby);
+        }
+        copies.into_iter()
     }
 
     pub fn copy_on(&self, node: &NodeId) -> Option<&MirrorCopy> {

@@ -137,7 +137,10 @@ impl NetworkSpec {
 
     /// Returns whether traffic between members is blocked. Only a node's own networks support this.
     pub fn is_isolated(&self) -> bool {
-        let value = self.options.get(ENABLE_ICC).filter(|_| self.node.is_some());
+        if self.node.is_none() {
+            return false;
+        }
+        let value = self.options.get(ENABLE_ICC);
         value.is_some_and(|value| ["false", "f", "0"].contains(&value.to_ascii_lowercase().as_str()))
     }
 }
@@ -297,8 +300,10 @@ impl FromStr for MacAddress {
         let mut parts = text.split(if text.contains('-') { '-' } else { ':' });
         for octet in &mut octets {
             let part = parts.next().filter(|part| part.len() == 2).ok_or_else(fail)?;
-            let is_hex = part.bytes().all(|byte| byte.is_ascii_hexdigit());
-            let read = u8::from_str_radix(part, 16).ok().filter(|_| is_hex);
+            if !part.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                return Err(fail());
+            }
+            let read = u8::from_str_radix(part, 16).ok();
             *octet = read.ok_or_else(fail)?;
         }
         let is_multicast = octets[0] & 1 == 1;

@@ -60,11 +60,12 @@ impl Node {
 
     /// Returns the conditions that the node reports. Those of a node that is not ready are outdated.
     pub fn conditions(&self) -> impl Iterator<Item = NodeCondition> {
-        let current = self
-            .description
-            .iter()
-            .filter(|_| self.status.state == NodeState::Ready);
-        current.flat_map(|it| it.conditions.iter().copied())
+        let current = if self.status.state == NodeState::Ready {
+            self.description.as_ref()
+        } else {
+            None
+        };
+        current.into_iter().flat_map(|it| it.conditions.iter().copied())
     }
 
     /// Returns the names of the node's conditions, `recovering` if it is avoided without one, or an empty string.
@@ -203,10 +204,10 @@ pub fn split_version(version: &str) -> (&str, &str) {
 /// Returns the host part of `host[:port]`, in the form in which nodes report their address.
 pub fn host_of(address: &str) -> &str {
     let bare = address.parse::<IpAddr>().is_ok();
-    let host = address
-        .rsplit_once(':')
-        .filter(|_| !bare)
-        .map_or(address, |(host, _)| host);
+    let host = match address.rsplit_once(':') {
+        Some((host, _)) if !bare => host,
+        _ => address,
+    };
     host.trim_start_matches('[').trim_end_matches(']')
 }
 

@@ -74,8 +74,10 @@ impl TaskOrigin<'_> {
 
 /// Returns a service's name in its compose file, or `None` if it belongs to no stack.
 pub fn name_in_stack<'a>(service_name: &'a str, stack_name: &str) -> Option<&'a str> {
-    let name = service_name.strip_prefix(stack_name)?.strip_prefix('_');
-    name.filter(|_| !stack_name.is_empty())
+    if stack_name.is_empty() {
+        return None;
+    }
+    service_name.strip_prefix(stack_name)?.strip_prefix('_')
 }
 
 /// Returns the `container_name` of a service.

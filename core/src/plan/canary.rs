@@ -22,7 +22,10 @@ const MIN_REQUESTS: u64 = 100;
 /// Returns the failure to record if the canaries have answered too many requests with an error.
 pub fn judge(service: &Service, requests: u64, errors: u64) -> Option<String> {
     let (spec, status) = service.unpromoted_canary()?;
-    let limit = spec.max_errors.filter(|_| status.failure.is_none())?;
+    if status.failure.is_some() {
+        return None;
+    }
+    let limit = spec.max_errors?;
     (errors.saturating_mul(100) > requests.max(MIN_REQUESTS).saturating_mul(limit.into())).then(|| {
         format!("due to errors of the canaries: {errors} of {requests} requests failed, more than {limit}%")
     })
@@ -43,9 +46,8 @@ pub(crate) fn shares_requests(service: &Service) -> bool {
 
 /// Returns the revision of a slot's next task if it must not be the service's current one.
 pub(crate) fn stable_revision(service: &Service, slot: &Slot) -> Option<u64> {
-    service
-        .previous_revision
-        .filter(|_| service.unpromoted_canary().is_some() && !slot.is_canary())
+    let previous = service.previous_revision?;
+    (service.unpromoted_canary().is_some() && !slot.is_canary()).then_some(previous)
 }
 
 /// Returns how proxies treat the canary slots, unless they are balanced like the others.
@@ -126,12 +128,10 @@ pub(crate) fn count(service: &Service) -> u32 {
         .update
         .as_ref()
         .is_some_and(|update| update.canary.is_some());
-    service
-        .spec
-        .routing
-        .canary
-        .filter(|_| is_active)
-        .map_or(0, |spec| spec.replicas)
+    match service.spec.routing.canary {
+        Some(spec) if is_active => spec.replicas,
+        _ => 0,
+    }
 }
 
 fn slot_numbers(service: &Service) -> impl Iterator<Item = u32> + use<> {

@@ -70,7 +70,10 @@ impl<'a> Draft<'a> {
     pub(crate) fn put_task(&mut self, task: Task) {
         let (id, old) = (task.id.clone(), self.view.task(&task.id).cloned());
         let is_changed = self.put(task.into());
-        let Some(new) = self.view.task(&id).filter(|_| is_changed).cloned() else {
+        if !is_changed {
+            return;
+        }
+        let Some(new) = self.view.task(&id).cloned() else {
             return;
         };
         if let Some(old) = &old

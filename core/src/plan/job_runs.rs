@@ -62,11 +62,11 @@ pub(crate) fn reconcile(
         let message = format!("timed out after {:?}", schedule.timeout.unwrap_or_default());
         status.end_run(RunState::Failed, &message, wall);
     }
-    let calendar = schedule
-        .cron
-        .calendar()
-        .ok()
-        .filter(|_| !status.suspended && !service.is_stopped() && service.removal.is_none());
+    let calendar = if status.suspended || service.is_stopped() || service.removal.is_some() {
+        None
+    } else {
+        schedule.cron.calendar().ok()
+    };
     let next = calendar.and_then(|calendar| {
         if status.active_run().is_some() && now < reports_due {
             return Some(reports_due);

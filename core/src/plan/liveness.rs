@@ -168,7 +168,7 @@ impl Liveness {
         let together = late > max_down_together(total);
         if together || self.paused_since.is_some() {
             let since = *self.paused_since.get_or_insert(now);
-            let few = self.few_since.filter(|_| !together);
+            let few = if together { None } else { self.few_since };
             self.few_since = (!together).then(|| few.unwrap_or(now));
             let most_are_back = few.is_some_and(|few| few.after(period * STRAGGLER_PERIODS) <= now);
             if now < since.after(EVICTION_PAUSE) && !most_are_back {

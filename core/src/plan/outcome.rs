@@ -164,7 +164,11 @@ fn good_at(view: &StoreView, service: &Service) -> Option<Timestamp> {
             let latest = live.try_fold(None, |latest, task| {
                 Some(latest.max(Some(proven_at(service, task)?)))
             });
-            latest.flatten().filter(|_| service.unpromoted_canary().is_none())
+            if service.unpromoted_canary().is_none() {
+                latest.flatten()
+            } else {
+                None
+            }
         }
         None | Some(UpdateState::Completed | UpdateState::RolledBack) => {
             tasks.filter_map(|task| proven_at(service, task)).min()

@@ -109,9 +109,12 @@ impl Resource {
                 .update
                 .as_ref()
                 .is_some_and(|update| update.state == UpdateState::Updating);
-        let previous = service
-            .previous_revision
-            .filter(|_| may_roll_back || service.unpromoted_canary().is_some())
+        let previous = if may_roll_back || service.unpromoted_canary().is_some() {
+            service.previous_revision
+        } else {
+            None
+        };
+        let previous = previous
             .and_then(|number| {
                 view.revision(&RevisionKey {
                     service: service.id.clone(),

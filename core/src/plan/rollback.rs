@@ -57,7 +57,10 @@ pub(crate) fn running_payloads(
             versions.map(|it| it.map(|it| (&it.key.payload, &it.content, it.template))),
         )
     };
-    let Some(expected) = contents(&wanted).filter(|_| wanted != service.payloads) else {
+    if wanted == service.payloads {
+        return wanted;
+    }
+    let Some(expected) = contents(&wanted) else {
         return wanted;
     };
     let live = view.tasks_of_service(&service.id).filter(|task| task.is_wanted());
@@ -114,9 +117,11 @@ pub(crate) fn restore(
     }
     next.endpoint = build_resolved(ctx, &next.spec, revision.networks.clone(), Some(service))?;
     next.payloads.clone_from(&revision.payloads);
-    next.revision = running_twin(ctx.view, revision)
-        .filter(|_| !service.spec.mode.is_job())
-        .unwrap_or(number);
+    next.revision = if service.spec.mode.is_job() {
+        number
+    } else {
+        running_twin(ctx.view, revision).unwrap_or(number)
+    };
     status.revision = next.revision;
     if number != service.revision {
         status.moved_routes = routes::retarget(

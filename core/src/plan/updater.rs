@@ -53,7 +53,10 @@ pub(crate) fn reconcile(
     progress: &UpdateProgress,
     budget: usize,
 ) -> Option<Timestamp> {
-    let update = service.update.as_ref().filter(|_| is_updating(service))?;
+    let update = service.update.as_ref()?;
+    if !is_updating(service) {
+        return None;
+    }
     let config = config(service, update);
     if let Some(reason) = failure(draft.view(), service, progress, config) {
         fail(draft, service, config, &reason);
@@ -67,8 +70,13 @@ pub(crate) fn reconcile(
     }
     let (in_progress, skipped) = progress.in_progress_and_skipped(draft.view(), service);
     let is_stalled = progress.old().next().is_none() && in_progress == 0;
+    let reason = if is_stalled {
+        blocked(draft.view(), progress)
+    } else {
+        None
+    };
     let mut annotated = update.clone();
-    annotated.set_blocked(blocked(draft.view(), progress).filter(|_| is_stalled).as_deref());
+    annotated.set_blocked(reason.as_deref());
     if annotated != *update {
         draft.put_service(Service {
             update: Some(annotated),
@@ -106,7 +114,7 @@ pub(crate) fn reconcile(
     for slot in slots {
         replace(draft, service, slot, order(service, config));
     }
-    retry_at.filter(|_| free == 0)
+    if free == 0 { retry_at } else { None }
 }
 
 /// Returns how many slots may be replaced at a time.
@@ -167,7 +175,9 @@ fn replace(draft: &mut Draft<'_>, service: &Service, slot: &Slot, order: UpdateO
         && service.endpoint.reserved.is_empty()
         && serving.is_some_and(|live| has_unschedulable_node(draft.view(), live));
     let stays = awaits_node || (order == UpdateOrder::StartFirst && serving.is_some());
-    if let Some(live) = live.filter(|_| !stays) {
+    if let Some(live) = live
+        && !stays
+    {
         stop_with_cause(
             draft,
             live,
@@ -196,10 +206,10 @@ fn failure(
     let failed = progress.too_many_failures(config).filter(is_final);
     let Some(id) = failed.or(progress.image_probe().failure()) else {
         let (_, canary) = service.unpromoted_canary()?;
-        return canary
-            .failure
-            .clone()
-            .filter(|_| config.failure_action != FailureAction::Continue);
+        if config.failure_action == FailureAction::Continue {
+            return None;
+        }
+        return canary.failure.clone();
     };
     let status = &view.task(id)?.status;
     let error = status.error.as_deref().unwrap_or(status.state.name());

@@ -42,9 +42,8 @@ pub fn outdated_nodes(view: &StoreView) -> impl Iterator<Item = &Node> {
 /// a manager is down.
 pub fn finalizes_at(view: &StoreView) -> Option<Timestamp> {
     let latest = deadlines(view).try_fold(None, |latest, deadline| Some(latest.max(Some(deadline?))));
-    latest
-        .flatten()
-        .filter(|_| is_pending(view) && absent_managers(view).next().is_none())
+    let latest = latest.flatten()?;
+    (is_pending(view) && absent_managers(view).next().is_none()).then_some(latest)
 }
 
 /// Returns whether a pending upgrade must be finalised now.

@@ -273,12 +273,14 @@ fn slot_reason(
     let task = match tasks.iter().rev().find(|task| is_live(task)) {
         Some(live) => live,
         None => {
-            let ended = state_of(view, tasks.iter()) == SlotState::Ended;
+            if state_of(view, tasks.iter()) != SlotState::Ended {
+                return None;
+            }
             let last = tasks
                 .iter()
                 .rev()
                 .find(|task| task.desired == DesiredState::Shutdown);
-            return last.filter(|_| ended).map(|task| ended_reason(task, now));
+            return last.map(|task| ended_reason(task, now));
         }
     };
     let service = view.service(&task.service)?;
@@ -317,7 +319,9 @@ fn slot_reason(
     } else {
         describe_predecessor(view, task).unwrap_or_else(|| wait.detail.clone())
     };
-    if let Some(not_before) = task.not_before.filter(|_| wait.code == WaitCode::RestartDelay) {
+    if let Some(not_before) = task.not_before
+        && wait.code == WaitCode::RestartDelay
+    {
         // Round to milliseconds for display.
         let left = u64::try_from(not_before.since(now).as_millis()).unwrap_or(u64::MAX);
         detail = format!("starts in {:?}", Duration::from_millis(left));

@@ -94,7 +94,10 @@ fn ending(view: &StoreView, node: &NodeId, task: &NodeTask) -> Option<Difference
 }
 
 fn starting(view: &StoreView, task: &Task, reported: &NodeTasks) -> Option<Difference> {
-    let service = view.service(&task.service).filter(|_| is_live(task))?;
+    if !is_live(task) {
+        return None;
+    }
+    let service = view.service(&task.service)?;
     let name = match service.spec.own {
         Some(_) => format!("container {}", service.spec.name),
         None => task_name(&service.spec.name, &task.slot),

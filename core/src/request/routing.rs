@@ -171,15 +171,15 @@ pub(super) fn retry(tx: &mut Transaction<'_>, host: Option<&str>) -> PlanResult<
             ..HostCertificate::clone(certificate)
         });
     }
-    match host.filter(|_| tx.is_empty()) {
-        Some(host) => Err(Rejection::new(
+    match host {
+        Some(host) if tx.is_empty() => Err(Rejection::new(
             RejectionCode::NotFound,
             format!("no order for {host:?} has failed"),
         )
         .with_hint(
             "`shoal route ls` shows the state of each certificate, and `shoal route renew` replaces one",
         )),
-        None => Ok(()),
+        _ => Ok(()),
     }
 }
 

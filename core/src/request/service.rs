@@ -86,12 +86,12 @@ pub(super) fn update(
     )?;
     let mut findings = specs::findings(desired.spec);
     // Docker's `stack deploy` sends a count with every update, so another count is no error.
-    let ignored =
-        automation::manual_scaling_error(desired.spec).filter(|_| desired.spec.mode != service.spec.mode);
-    findings.extend(ignored.map(|error| {
+    if let Some(error) = automation::manual_scaling_error(desired.spec)
+        && desired.spec.mode != service.spec.mode
+    {
         let message = format!("the requested replica count is ignored: {}", error.message);
-        FindingCode::IneffectiveSetting.about(&service.spec.name, message)
-    }));
+        findings.push(FindingCode::IneffectiveSetting.about(&service.spec.name, message));
+    }
     Ok(Response::Service {
         id: service.id.clone(),
         findings,
@@ -347,10 +347,8 @@ pub(super) fn apply_update_with(
         next.update = Some(update);
         automation::wake_for_canaries(&mut next, tx.wall);
     }
-    if let Some(update) = next
-        .update
-        .as_mut()
-        .filter(|_| next.spec.routing.canary.is_none())
+    if let Some(update) = &mut next.update
+        && next.spec.routing.canary.is_none()
     {
         update.canary = None;
     }

@@ -84,11 +84,11 @@ pub(super) fn start(
         }
         RunSource::Inactive(file) => {
             let (stack, file) = stack::add_missing_objects(tx, file)?;
-            let origin = file
-                .services
-                .values()
-                .next()
-                .filter(|_| options.replica.is_none());
+            let origin = if options.replica.is_none() {
+                file.services.values().next()
+            } else {
+                None
+            };
             let origin =
                 origin.ok_or_else(|| invalid("a service that is not deployed has no replicas".to_owned()))?;
             let mut spec = job_spec(view, origin, options)?;
@@ -122,11 +122,8 @@ fn slot(view: &StoreView, origin: &Service, options: &RunOptions) -> PlanResult<
         .map(|it| (it.desired, &it.slot))
         .min();
     let slot = match &options.replica {
-        None => {
-            return Ok(first
-                .filter(|_| !origin.volume_nodes.contains_key(&1))
-                .map_or(Slot::Replica(1), |it| it.1.clone()));
-        }
+        None if origin.volume_nodes.contains_key(&1) => return Ok(Slot::Replica(1)),
+        None => return Ok(first.map_or(Slot::Replica(1), |it| it.1.clone())),
         Some(node) if origin.spec.mode.is_global() => Slot::Node(resolve::node(view, node)?.id.clone()),
         Some(text) => Slot::Replica(text.parse().unwrap_or_default()),
     };
@@ -220,12 +217,11 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
             concurrent: 1,
         },
         task,
-        ports: origin
-            .ports
-            .iter()
-            .copied()
-            .filter(|_| options.publishes_ports)
-            .collect(),
+        ports: if options.publishes_ports {
+            origin.ports.clone()
+        } else {
+            Vec::new()
+        },
         ..ServiceSpec::default()
     })
 }

@@ -325,8 +325,10 @@ impl Deploy<'_> {
             .filter(|service| !super::service_run::is_active(tx.base(), service))
             .partition(|service| desired.contains(&service.spec.name));
         // Prune first, which frees ports and addresses for the other services.
-        for service in undeclared.iter().filter(|_| prune) {
-            service::delete(tx, service);
+        if prune {
+            for service in &undeclared {
+                service::delete(tx, service);
+            }
         }
         let skipped = self.skipped;
         let is_selected = |name: &String| skipped.get(name) != Some(&Skip::Unselected);
@@ -454,8 +456,10 @@ impl Deploy<'_> {
         let mut causes = BTreeMap::new();
         while let Some(cause) = replaced.pop_front() {
             for name in dependents.get(cause).into_iter().flatten() {
-                let unchanged = tx.view.service_by_name(name).filter(|_| !is_replaced(tx, name));
-                let Some(service) = unchanged.filter(|_| !causes.contains_key(name)).cloned() else {
+                if is_replaced(tx, name) || causes.contains_key(name) {
+                    continue;
+                }
+                let Some(service) = tx.view.service_by_name(name).cloned() else {
                     continue;
                 };
                 causes.insert(*name, cause);

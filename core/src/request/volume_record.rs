@@ -309,11 +309,8 @@ fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
                 .node(&replica.node)
                 .is_some_and(|node| volumes::reports(node, name))
     };
-    if let Some(replica) = old
-        .replicas
-        .values()
-        .next()
-        .filter(|_| old.replicas.values().all(exists))
+    if let Some(replica) = old.replicas.values().next()
+        && old.replicas.values().all(exists)
     {
         return Err(still_exists(name, &replica.hostname));
     }

@@ -49,9 +49,12 @@ enum ProxyKind {
 /// Examines the deployed stack together with the stacks and services that share a network with it.
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
     let view = change.after;
-    let Some(stack) = change.stack.filter(|_| view.node_count() > 1) else {
+    let Some(stack) = change.stack else {
         return Vec::new();
     };
+    if view.node_count() <= 1 {
+        return Vec::new();
+    }
     let attachments = view
         .services_of_stack(&stack.id)
         .flat_map(|service| &service.endpoint.networks);

@@ -35,7 +35,9 @@ pub(crate) fn check(transition: &Transition<'_>, is_binding: bool) -> Result<Vec
             }
         }
     }
-    if let Some(first) = violations.first().filter(|_| is_binding) {
+    if let Some(first) = violations.first()
+        && is_binding
+    {
         return Err(Rejection::new(RejectionCode::Forbidden, &first.message).with_hint(first.remedy));
     }
     let warn = |Violation {

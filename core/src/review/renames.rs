@@ -104,11 +104,10 @@ fn inherited_data<'a>(view: &StoreView, old: &'a Service, new: &Service) -> Opti
             &task.placement.constraints,
         )
     });
-    let stack = new
-        .stack
-        .as_ref()
-        .filter(|_| new.stack == old.stack)
-        .and_then(|id| view.stack(id));
+    let stack = match &new.stack {
+        Some(id) if new.stack == old.stack => view.stack(id),
+        _ => None,
+    };
     let is_listed = |service: &Service| {
         stack.is_some_and(|stack| {
             stack

@@ -60,11 +60,10 @@ fn lost_protection(view: &StoreView, old: &HttpRoute) -> Option<String> {
 }
 
 fn open_port(service: &Service) -> Option<String> {
-    let ports = service
-        .spec
-        .ports
-        .iter()
-        .filter(|_| service.spec.routing.publish_from.is_empty());
+    if !service.spec.routing.publish_from.is_empty() {
+        return None;
+    }
+    let ports = service.spec.ports.iter();
     let ports =
         ports.filter(|it| it.protocol == Protocol::Tcp && it.host_ip.is_none_or(|it| it.is_unspecified()));
     let route = routes::of_service(service)

@@ -106,10 +106,10 @@ pub fn get(view: &StoreView, address: IpAddr) -> Option<&FloatingAddress> {
 
 /// Returns whether the node matches the constraints of the address and of its hook, and serves the routes if there are any.
 pub fn matches(view: &StoreView, spec: &FloatingSpec, node: &Node) -> bool {
-    let of_routes = view
-        .cluster()
-        .filter(|_| needs_proxy(view))
-        .map(|it| &it.spec.routing.nodes);
+    let of_routes = match view.cluster() {
+        Some(cluster) if needs_proxy(view) => Some(&cluster.spec.routing.nodes),
+        _ => None,
+    };
     of_routes
         .into_iter()
         .chain([&spec.nodes])

@@ -166,8 +166,10 @@ impl ProxyConfig {
                     .entry(key)
                     .or_insert_with(|| SecretText(text().unwrap_or_default()));
             }
-            let certificate = view.certificate(&route.host).filter(|_| route.uses_acme());
-            if let Some(issued) = certificate.and_then(|it| it.issued.as_ref()) {
+            if let Some(certificate) = view.certificate(&route.host)
+                && route.uses_acme()
+                && let Some(issued) = &certificate.issued
+            {
                 config
                     .credentials
                     .insert(certificate_key(route), issued.pem.clone());
@@ -235,10 +237,8 @@ pub(crate) fn retarget(routes: &mut [HttpRoute], targets: &[HttpRoute]) -> Vec<H
 /// Returns a service's routes with the ports and protocols of a revision, as far as they are known.
 pub(crate) fn at_revision(service: &Service, number: u64) -> Vec<HttpRoute> {
     let mut routes = service.spec.routing.routes.clone();
-    if let Some(update) = service
-        .update
-        .as_ref()
-        .filter(|_| service.previous_revision == Some(number))
+    if let Some(update) = &service.update
+        && service.previous_revision == Some(number)
     {
         retarget(&mut routes, &update.moved_routes);
     }

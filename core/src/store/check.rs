@@ -89,17 +89,17 @@ fn is_valid_sharing(view: &StoreView, network: &Network, number: u32, holders: &
 
 /// Returns whether the addresses match the attachment's number. The IPv6 address may instead be a static one.
 fn matches_network(view: &StoreView, attachment: &Attachment) -> bool {
-    let Some(network) = view
-        .network(&attachment.network)
-        .filter(|_| attachment.number > 0)
-    else {
+    if attachment.number == 0 {
+        return false;
+    }
+    let Some(network) = view.network(&attachment.network) else {
         return false;
     };
     let (mapped, actual) = (
         allocator::addresses(network, attachment.number),
         attachment.addresses,
     );
-    let chosen = actual.v6.filter(|_| mapped.v4 == actual.v4);
+    let chosen = if mapped.v4 == actual.v4 { actual.v6 } else { None };
     let is_in = |v6| {
         network
             .status

@@ -108,8 +108,10 @@ impl AddressIndex {
 
     fn release(&mut self, network: &NetworkId, number: u32, holder: &AddressHolder) {
         self.holders.remove(&(network.clone(), number, holder.clone()));
-        let still = self.of_number(network, number).next().is_some();
-        let Some((first, last)) = self.run_with(network, number).filter(|_| !still) else {
+        if self.of_number(network, number).next().is_some() {
+            return;
+        }
+        let Some((first, last)) = self.run_with(network, number) else {
             return;
         };
         match self.count(network) {

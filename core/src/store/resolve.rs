@@ -222,10 +222,13 @@ pub fn task<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Task>, R
     if let Some(found) = container.and_then(|container| last_task(view, container)) {
         return Ok(found);
     }
+    if is_service {
+        return Err(Rejection::not_found("task", reference));
+    }
     unique_match(
         "task",
         reference,
-        view.tasks().filter(|_| !is_service).filter(|t| {
+        view.tasks().filter(|t| {
             let container = t.status.container.as_deref();
             t.id.as_str().starts_with(reference) || container.is_some_and(|id| id.starts_with(reference))
         }),

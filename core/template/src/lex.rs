@@ -180,13 +180,12 @@ fn number(text: &str, syntax: Syntax) -> Result<(Token<'_>, &str), String> {
     let (digits, radix) = found.unwrap_or((&plain, 10));
     let sign = &text[..text.len() - unsigned.len()];
     let value = i64::from_str_radix(digits, radix).ok();
-    let value = value.filter(|_| sign.len() < 2 && !rest.starts_with('.') && !digits.starts_with(['+', '-']));
     match value {
-        Some(value) => Ok((
+        Some(value) if sign.len() < 2 && !rest.starts_with('.') && !digits.starts_with(['+', '-']) => Ok((
             Token::Literal(Literal::Int(if sign == "-" { -value } else { value })),
             rest,
         )),
-        None => Err(format!("expected a whole number, found {text:.20}")),
+        _ => Err(format!("expected a whole number, found {text:.20}")),
     }
 }
 

@@ -520,8 +520,8 @@ impl World {
     fn check_state(&mut self) {
         let view = self.store.snapshot();
         assert_eq!(check::addresses(&view), Vec::<String>::new());
-        for (node, worker) in self.workers.iter().filter(|_| self.undelivered.is_empty()) {
-            if self.sessions.is_open(node) {
+        for (node, worker) in &self.workers {
+            if self.undelivered.is_empty() && self.sessions.is_open(node) {
                 assert_eq!(check::tables(&view, node, &worker.tables), Vec::<String>::new());
             }
         }

@@ -36,6 +36,10 @@ impl BraceRule {
             after_opening = byte == b'{' && counts;
             after_dollar = byte == b'$' && !after_dollar;
         }
-        last_closing.filter(|_| matches!(self, Self::Compose))
+        if matches!(self, Self::Compose) {
+            last_closing
+        } else {
+            None
+        }
     }
 }

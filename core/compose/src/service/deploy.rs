@@ -60,11 +60,13 @@ pub(super) fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Deploy<'a>
         }
     }
     let is_job = matches!(deploy.mode, ModeKind::ReplicatedJob | ModeKind::GlobalJob);
-    for field in updates.iter().filter(|_| is_job) {
-        reader.error(
-            field,
-            "a job has no rolling updates: a change stops all of its tasks and runs it again",
-        );
+    if is_job {
+        for field in &updates {
+            reader.error(
+                field,
+                "a job has no rolling updates: a change stops all of its tasks and runs it again",
+            );
+        }
     }
     deploy
 }

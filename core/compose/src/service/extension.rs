@@ -81,7 +81,7 @@ fn route(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Optio
             format!("the {kind} {name:?} is not declared under `{kind}s:`{hint}"),
         );
     }
-    Some(route).filter(|_| !reader.report.has_error_within(&field.path))
+    (!reader.report.has_error_within(&field.path)).then_some(route)
 }
 
 fn long_route(reader: &mut Reader<'_>, field: &Field<'_>) -> HttpRoute {

@@ -314,7 +314,11 @@ fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u32> {
     let text = reader.text(field)?;
     let digits = text.trim_start_matches("0o");
     let octal = u32::from_str_radix(digits, 8).ok();
-    let decimal = text.parse::<u32>().ok().filter(|_| !text.starts_with('0'));
+    let decimal = if text.starts_with('0') {
+        None
+    } else {
+        text.parse::<u32>().ok()
+    };
     let owner_has_rwx = |mode: &u32| *mode <= 0o7777 && mode & 0o700 == 0o700;
     let mut readings = octal.into_iter().chain(decimal);
     match readings.find(owner_has_rwx).or(octal) {

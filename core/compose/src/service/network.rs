@@ -94,7 +94,11 @@ impl<'a> NetworkKeys<'a> {
         let ports = self.ports.map(|field| ports::read(reader, &field, mode));
         ResolvedNetwork {
             mode,
-            shared: shared.filter(|_| mode == NetworkMode::Service),
+            shared: if mode == NetworkMode::Service {
+                shared
+            } else {
+                None
+            },
             networks,
             ports: ports.unwrap_or_default(),
             static_address: chosen,

@@ -38,9 +38,12 @@ pub(crate) fn resolve(
     let mut policies = BTreeMap::new();
     for (name, service) in services {
         let policy = service.node.get("pull_policy").filter(|node| !node.is_null());
-        let Some(policy) = policy.filter(|_| stack.services.contains_key(*name)) else {
+        let Some(policy) = policy else {
             continue;
         };
+        if !stack.services.contains_key(*name) {
+            continue;
+        }
         let field = Field::new(policy, format!("{}.pull_policy", service.path));
         let text = reader.text(&field).unwrap_or_default();
         let policy = match text.as_str() {

@@ -45,7 +45,9 @@ pub(super) fn by_host(all: &[Candidate]) -> Result<BTreeMap<&str, Vec<&Candidate
         .for_each(|it| hosts.entry(&it.pattern.host).or_default().push(it));
     let everywhere = hosts.get(ANY_HOST).cloned().unwrap_or_default();
     for (host, candidates) in &mut hosts {
-        candidates.extend(everywhere.iter().filter(|_| *host != ANY_HOST));
+        if *host != ANY_HOST {
+            candidates.extend(&everywhere);
+        }
         if candidates.len() > MAX_PER_HOST {
             return Err(format!("expected at most {MAX_PER_HOST} rules for {host}"));
         }

@@ -34,13 +34,11 @@ pub(super) fn translate(
         scheme => scheme?,
     };
     let mut chain = Vec::new();
-    for names in setup
-        .entry_middlewares(&entry_points)?
-        .into_iter()
-        .chain([option("middlewares")])
-        .filter(|_| !is_internal)
-    {
-        chain.extend(expand(names, [middlewares, &setup.middlewares], true)?);
+    let inherited = setup.entry_middlewares(&entry_points)?;
+    if !is_internal {
+        for names in inherited.into_iter().chain([option("middlewares")]) {
+            chain.extend(expand(names, [middlewares, &setup.middlewares], true)?);
+        }
     }
     let redirects = chain.iter().any(|(_, it)| {
         it.get("redirectscheme.scheme").is_some_and(|it| it == "https")
@@ -138,11 +136,8 @@ fn expand<'a>(
                 "middleware {name} is not defined by this stack's labels or in x-shoal.traefik.middlewares"
             )
         })?;
-        match options
-            .get("chain.middlewares")
-            .filter(|_| allows_chains && options.len() == 1)
-        {
-            Some(members) => all.extend(expand(
+        match options.get("chain.middlewares") {
+            Some(members) if allows_chains && options.len() == 1 => all.extend(expand(
                 members,
                 if labels.contains_key(local_name(name)) {
                     defined
@@ -151,7 +146,7 @@ fn expand<'a>(
                 },
                 false,
             )?),
-            None => all.push((name, options)),
+            _ => all.push((name, options)),
         }
         if all.len() > MAX_MIDDLEWARES {
             return Err(format!("expected at most {MAX_MIDDLEWARES} middlewares"));
@@ -170,12 +165,8 @@ fn service(name: Option<&String>, labels: &ServiceLabels) -> Result<RouteKeys, S
             .get(local_name(name))
             .ok_or_else(|| format!("service {name} is not defined by this service's labels"))?,
         None if labels.services.is_empty() => &implicit,
-        None => labels
-            .services
-            .values()
-            .next()
-            .filter(|_| labels.services.len() == 1)
-            .ok_or(NO_PORT)?,
+        None if labels.services.len() > 1 => return Err(NO_PORT.into()),
+        None => labels.services.values().next().ok_or(NO_PORT)?,
     };
     let mut keys = RouteKeys::from_iter(labels.port.clone().map(|port| ("port", vec![port])));
     for (key, value) in options {

@@ -157,7 +157,8 @@ pub(super) fn only_port(service: &Node) -> Option<String> {
         .map(|it| it.trim_end_matches("/tcp"));
     let mut all = Vec::from_iter(exposed.chain(ports(service).into_iter().map(|(_, target)| target)));
     all.dedup();
-    all.pop().filter(|_| all.is_empty()).map(str::to_owned)
+    let port = all.pop()?;
+    all.is_empty().then(|| port.to_owned())
 }
 
 /// Returns the host address and the target of each published port.

@@ -29,7 +29,10 @@ pub fn is_well_formed(reference: &str) -> bool {
 }
 
 pub(super) fn write(image: &str, digest: Option<&str>, dialect: Dialect) -> String {
-    match digest.filter(|_| !image.contains('@')) {
+    if image.contains('@') {
+        return image.to_owned();
+    }
+    match digest {
         // The Docker CLI always includes a tag when it pins an image.
         Some(digest) if dialect == Dialect::Engine && split(image).1.is_none() => {
             format!("{image}:latest@{digest}")

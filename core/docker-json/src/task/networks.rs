@@ -59,7 +59,10 @@ fn write_attachment(used: &NetworkUse, id: Option<&str>, dialect: Dialect) -> Va
     omit_empty(match dialect {
         Dialect::Engine => json!({
             // The name of a predefined network is also its ID.
-            "Target": id.filter(|_| used.network != DEFAULT_BRIDGE).unwrap_or(&used.network),
+            "Target": match id {
+                Some(id) if used.network != DEFAULT_BRIDGE => id,
+                _ => used.network.as_str(),
+            },
             "Aliases": used.aliases,
             "DriverOpts": used.options,
         }),

@@ -51,7 +51,9 @@ pub fn trouble(view: &StoreView, mirror: &Mirror) -> Option<String> {
         Handover::Stopping => false,
         Handover::Promoting => true,
     };
-    if let Some(cause) = failure(&mirror.primary).filter(|_| !is_leaving) {
+    if let Some(cause) = failure(&mirror.primary)
+        && !is_leaving
+    {
         return Some(if has_failed(view, &mirror.primary) {
             format!(
                 "{cause}, and the standby cannot take over; {}",

@@ -283,7 +283,9 @@ pub fn lost_groups(view: &StoreView, reference: Option<&str>) -> Result<Vec<Lost
     nodes.retain(|id, name| {
         is_lost(view, id) && reference.is_none_or(|it| it == name || id.as_str().starts_with(it))
     });
-    if let Some(reference) = reference.filter(|_| nodes.is_empty()) {
+    if let Some(reference) = reference
+        && nodes.is_empty()
+    {
         let node = resolve::node(view, reference)?;
         let hint = match node.status.state {
             NodeState::Ready => "`shoal volume move` moves a volume without losing anything",
@@ -312,7 +314,10 @@ pub fn lost_groups(view: &StoreView, reference: Option<&str>) -> Result<Vec<Lost
         };
         let replica = |name: &str| match record(name) {
             Some((number, replica)) => (replica.backup.last.is_some() || has_policy(name)).then_some(number),
-            None => unrecorded(name).filter(|_| has_policy(name)),
+            None => {
+                let number = unrecorded(name)?;
+                has_policy(name).then_some(number)
+            }
         };
         let recorded = view.cluster_volumes().map(|volume| volume.name.clone());
         let names = recorded.filter(|name| replica(name).is_some());

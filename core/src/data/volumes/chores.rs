@@ -49,9 +49,11 @@ pub fn urgent(view: &StoreView) -> Vec<Chore> {
             chores.push(Chore::Discard(operation.id.clone()));
         }
     }
-    for volume in view.cluster_volumes().filter(|_| !view.is_on_hold()) {
-        chores.extend(stale_copies(view, volume));
-        chores.extend(changed_identities(view, volume));
+    if !view.is_on_hold() {
+        for volume in view.cluster_volumes() {
+            chores.extend(stale_copies(view, volume));
+            chores.extend(changed_identities(view, volume));
+        }
     }
     chores
 }

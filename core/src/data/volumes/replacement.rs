@@ -147,9 +147,11 @@ impl Replacement {
     /// connection to a node without power does not fail by itself.
     pub fn interruption(&self, view: &StoreView) -> Option<Ending> {
         self.steps.first().filter(|step| **step != Step::AwaitTarget)?;
-        let source = self
-            .source()
-            .filter(|_| self.steps.contains(&Step::Run(Job::LastPass)));
+        let source = if self.steps.contains(&Step::Run(Job::LastPass)) {
+            self.source()
+        } else {
+            None
+        };
         let mut needed = source.into_iter().chain([&self.operation.node]);
         let lost = needed.find(|node| !is_ready(view, node))?;
         let host = view.node(lost).map_or(lost.as_str(), |node| node.name());

@@ -46,11 +46,9 @@ pub(crate) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service
         .collect();
     for task in view.tasks_of_service(&service.id) {
         let is_active = is_live(task) || is_stopping(view, task);
-        if let Some(node) = task
-            .node
-            .as_ref()
-            .filter(|_| !task.is_unassigned() || task.network_container.is_none())
-            .filter(|_| is_active || !host_paths::is_movable(service))
+        if let Some(node) = &task.node
+            && (!task.is_unassigned() || task.network_container.is_none())
+            && (is_active || !host_paths::is_movable(service))
         {
             *slots.entry((task.slot.clone(), node)).or_default() |= is_active;
         }

@@ -27,7 +27,10 @@ pub fn parse_store_url(text: &str) -> Result<StoreLocation, String> {
 /// Parses rules such as `daily=7,weekly=4`, or `all`.
 pub fn parse_retention(text: &str) -> Result<Retention, String> {
     let mut retention = Retention::default();
-    for rule in text.split(',').map(str::trim).filter(|_| text != "all") {
+    if text == "all" {
+        return Ok(retention);
+    }
+    for rule in text.split(',').map(str::trim) {
         let (name, count) = rule.split_once('=').unwrap_or((rule, ""));
         let count = count.parse().ok().filter(|count| *count > 0);
         let (Some(field), Some(count)) = (retention.rule_mut(name), count) else {

@@ -38,9 +38,12 @@ pub(crate) enum GrowthBlocker {
 pub(super) fn grow(view: &StoreView, network: &Network) -> Result<Option<Network>, GrowthBlocker> {
     let before = capacity(network);
     let is_needed = view.held_count(&network.id) >= before / MAX_ADDRESSES_PER_HOLDER;
-    let Some(cluster) = view.cluster().filter(|_| is_automatic(network) && is_needed) else {
+    let Some(cluster) = view.cluster() else {
         return Ok(None);
     };
+    if !is_automatic(network) || !is_needed {
+        return Ok(None);
+    }
     let mut grown = network.clone();
     let subnet = next_subnet(view, network, &cluster.spec.pools)?;
     grown.status.more.push(subnet.into());
@@ -61,7 +64,10 @@ pub(crate) fn node_network_usage(view: &StoreView, node: &NodeId) -> usize {
         network.spec.node.as_ref() == Some(node) && is_kept
     });
     let usage = owned.map(|network| {
-        let added = v4_subnets(network).skip(1).filter(|_| !has_chosen_v4(network));
+        if has_chosen_v4(network) {
+            return 1;
+        }
+        let added = v4_subnets(network).skip(1);
         let units = added.map(|subnet| 1_usize << usual.saturating_sub(subnet.prefix_len()));
         1 + units.sum::<usize>()
     });

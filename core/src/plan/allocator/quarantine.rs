@@ -47,7 +47,8 @@ impl TableProgress {
     /// Like `awaited`, but returns `None` if the leader has only just begun waiting for the node, as it has
     /// right after an election.
     pub(super) fn overdue(&self, range: &QuarantinedRange, now: Timestamp) -> Option<&NodeId> {
-        self.awaited(range, now).filter(|_| self.requested_at < Some(now))
+        let node = self.awaited(range, now)?;
+        (self.requested_at < Some(now)).then_some(node)
     }
 
     /// Returns the node that extends this quarantine past the minimum period, if any.

@@ -194,7 +194,7 @@ fn conflicting_service(
             }
         };
         let stays = !gives_way && Some(service) != preemptible.owner;
-        view.service(service).filter(|_| stays)
+        if stays { view.service(service) } else { None }
     })?;
     Some(service.spec.name.clone())
 }

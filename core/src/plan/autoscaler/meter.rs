@@ -61,7 +61,10 @@ pub fn load_queries(view: &StoreView) -> BTreeMap<NodeId, LoadQuery> {
     for service in view.autoscaled_services() {
         let spec = service.spec.automation.autoscale.unwrap_or_default();
         routed.extend(counts_requests(&spec).then(|| service.id.clone()));
-        for (node, task) in running_tasks(view, service).filter(|_| spec.cpu.is_some()) {
+        if spec.cpu.is_none() {
+            continue;
+        }
+        for (node, task) in running_tasks(view, service) {
             queries
                 .entry(node.clone())
                 .or_default()
@@ -102,7 +105,12 @@ impl LoadMeter {
                 view.node(id).map_or("", |node| node.name())
             ))
         };
-        for (node, task) in running_tasks(view, service).filter(|_| spec.cpu.is_some()) {
+        let measured = if spec.cpu.is_some() {
+            Vec::from_iter(running_tasks(view, service))
+        } else {
+            Vec::new()
+        };
+        for (node, task) in measured {
             match self.rate(node, |sample| sample.cpu.get(&task.id)) {
                 _ if now.since(task.status.started.unwrap_or(now)) < WARM_UP => {
                     load.gap.get_or_insert_with(|| {

@@ -112,7 +112,9 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
         spec.container.lifecycle.awaits_client = true;
     }
     let container = &mut spec.container;
-    if let Some(service) = service.filter(|_| standalone.is_some()) {
+    if let Some(service) = service
+        && standalone.is_some()
+    {
         LiveLimits::of(&service.spec.task.container).apply_to(container);
     }
     container.limits.pids = container.limits.pids.or(view.default_pids_limit());

@@ -87,7 +87,7 @@ pub fn apply(
 fn merge_status(old: &TaskStatus, reported: TaskStatus, now: Timestamp) -> TaskStatus {
     let advanced = (reported.attempt, reported.state) != (old.attempt, old.state);
     let is_new_attempt = reported.attempt > old.attempt;
-    let started = old.started.filter(|_| !is_new_attempt);
+    let started = if is_new_attempt { None } else { old.started };
     TaskStatus {
         at: if advanced { now } else { old.at },
         wall: if advanced { reported.wall } else { old.wall },

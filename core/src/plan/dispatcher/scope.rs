@@ -83,8 +83,8 @@ pub(super) fn table_network(network: &Network) -> TableNetwork {
     TableNetwork {
         wire: underlay,
         name: network.spec.name.clone(),
-        v4: network.status.v4.filter(|_| is_overlay),
-        v6: network.status.v6.filter(|_| is_overlay),
+        v4: if is_overlay { network.status.v4 } else { None },
+        v6: if is_overlay { network.status.v6 } else { None },
         more: match is_overlay {
             true => network.status.more.clone(),
             false => Vec::new(),
@@ -153,7 +153,10 @@ pub(super) fn task_node<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Node
 pub(super) fn table_placement(view: &StoreView, context: TaskContext<'_>) -> Option<TablePlacement> {
     let task = context.task;
     let has_addresses = needs_networks(task) && !task.attachments.is_empty();
-    let node = task.node.clone().filter(|_| has_addresses)?;
+    if !has_addresses {
+        return None;
+    }
+    let node = task.node.clone()?;
     let names = table_names(view, context);
     // The current view is valid for an earlier state of the task too: a network's encryption setting never
     // changes.

@@ -347,8 +347,10 @@ impl Sessions {
             // their own.
             let [ports_were, ports_are] = sides.map(|service| service.map(|service| &service.endpoint.ports));
             let affects_endpoints = was != is || ports_were != ports_are;
-            for task in view.tasks_of_service(id).filter(|_| affects_endpoints) {
-                self.mark_endpoint(view, batch, task, touched);
+            if affects_endpoints {
+                for task in view.tasks_of_service(id) {
+                    self.mark_endpoint(view, batch, task, touched);
+                }
             }
         }
     }
@@ -503,7 +505,11 @@ fn diff_tables(
 ) -> TablesDiff {
     let mut diff = TablesDiff {
         pools: batch.pools_changed.then(|| pools(view)),
-        data_path_port: data_path_port(view).filter(|_| batch.pools_changed),
+        data_path_port: if batch.pools_changed {
+            data_path_port(view)
+        } else {
+            None
+        },
         ..TablesDiff::default()
     };
     let changed_networks = before

@@ -77,7 +77,11 @@ pub(crate) fn reconcile(
     let is_pending = slots.leaving.len() > free;
     DrainProgress {
         is_pending,
-        retry_at: awaited.into_iter().min().filter(|_| is_pending),
+        retry_at: if is_pending {
+            awaited.into_iter().min()
+        } else {
+            None
+        },
     }
 }
 

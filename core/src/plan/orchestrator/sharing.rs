@@ -56,13 +56,11 @@ pub(crate) fn target<'a>(
 
 /// Returns the services whose namespaces this one shares, directly or through others. The last one determines its node.
 pub(crate) fn chain<'a>(view: &'a StoreView, service: &Service) -> Vec<&'a Arc<Service>> {
+    if service.spec.own.is_some() {
+        return Vec::new();
+    }
     let mut chain: Vec<&Arc<Service>> = Vec::new();
-    let mut next = service
-        .spec
-        .task
-        .container
-        .shares_with()
-        .filter(|_| service.spec.own.is_none());
+    let mut next = service.spec.task.container.shares_with();
     while let Some(other) = next.and_then(|name| view.service_by_name(name))
         && chain.iter().all(|known| known.id != other.id)
     {
@@ -102,7 +100,11 @@ fn data_nodes(view: &StoreView, task: &Task) -> Vec<NodeId> {
 /// Returns the task's container if others can currently join its namespaces.
 pub(crate) fn joinable_container(task: &Task) -> Option<&str> {
     let runs = is_live(task) && task.status.state == TaskState::Running;
-    task.status.container.as_deref().filter(|_| runs)
+    if runs {
+        task.status.container.as_deref()
+    } else {
+        None
+    }
 }
 
 /// Returns the tasks whose namespaces `sharer` can join, with their nodes and containers. `service` is the
@@ -137,7 +139,10 @@ fn candidates<'a>(
             TaskNode::Up(node) => is_standalone || node.spec.availability != Availability::Drain,
             TaskNode::Down(_) | TaskNode::Gone => false,
         };
-        let container = joinable_container(task).filter(|_| stays)?;
+        if !stays {
+            return None;
+        }
+        let container = joinable_container(task)?;
         Some((task, task.node.as_ref()?, container))
     })
 }

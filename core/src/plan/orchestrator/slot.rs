@@ -377,9 +377,10 @@ fn promote(
     }
     if sharing::awaits_shared_container(task) {
         // The scheduler holds replicas back.
-        match volumes::holds::wait_reason(draft.view(), task).filter(|_| service.spec.mode.is_global()) {
-            Some(_) => waits.wake_at(Some(draft.now.after(POLL_INTERVAL))),
-            None => sharing::assign_shared_container(draft, &mut next),
+        if service.spec.mode.is_global() && volumes::holds::wait_reason(draft.view(), task).is_some() {
+            waits.wake_at(Some(draft.now.after(POLL_INTERVAL)));
+        } else {
+            sharing::assign_shared_container(draft, &mut next);
         }
     }
     if task.desired == DesiredState::Ready {
@@ -403,9 +404,11 @@ fn promote(
     }
     // Once the task may start, only its node knows what it waits for.
     if task.status.state == TaskState::Ready && task.desired == DesiredState::Ready {
-        next.wait = match dependency.filter(|_| next.desired == DesiredState::Ready) {
-            Some(detail) => Some(waiting::wait(&next, WaitCode::Dependency, detail, draft.now)),
-            None => {
+        next.wait = match dependency {
+            Some(detail) if next.desired == DesiredState::Ready => {
+                Some(waiting::wait(&next, WaitCode::Dependency, detail, draft.now))
+            }
+            _ => {
                 next.wait = next.wait.filter(|wait| wait.code != WaitCode::Dependency);
                 waiting::after_report(&next, None, draft.now)
             }

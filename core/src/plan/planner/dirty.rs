@@ -464,8 +464,8 @@ impl DirtySet {
         }
         if source == ChangeSource::Other {
             self.slots.insert((task.service.clone(), task.slot.clone()));
-            for side in sides.into_iter().flatten().filter(|_| changes_load(sides)) {
-                if let Some(node) = &side.node {
+            if changes_load(sides) {
+                for node in sides.into_iter().flatten().filter_map(|side| side.node.as_ref()) {
                     scheduler.node_changed(node);
                 }
             }

@@ -232,8 +232,11 @@ pub(super) fn describe_rejection(filter: Filter, requirements: &Requirements, no
 }
 
 fn own_reason(filter: Filter, node: &Node) -> Option<&str> {
-    node.user_namespace_obstacle()
-        .filter(|_| filter == Filter::UserNamespace)
+    if filter == Filter::UserNamespace {
+        node.user_namespace_obstacle()
+    } else {
+        None
+    }
 }
 
 fn describe_filter(filter: Filter, requirements: &Requirements) -> String {

@@ -130,9 +130,11 @@ pub(super) fn preassigned_obstacle(
         DataPlacement::On(locations) => locations,
         DataPlacement::Anywhere => Vec::new(),
     };
-    let elsewhere = locations
-        .first()
-        .filter(|_| locations.iter().all(|it| it.node != node.id));
+    let elsewhere = if locations.iter().all(|it| it.node != node.id) {
+        locations.first()
+    } else {
+        None
+    };
     let Some(DataLocation {
         node: there, volume, ..
     }) = elsewhere

@@ -99,7 +99,7 @@ impl ImageProbe {
     /// Returns a failed task if every slot that could prove the images has failed.
     pub(super) fn failure(&self) -> Option<&TaskId> {
         let is_over = self.protects_tasks() && !self.has(ProbeRole::Idle) && !self.has(ProbeRole::Preparing);
-        self.failed.first().filter(|_| is_over)
+        if is_over { self.failed.first() } else { None }
     }
 
     fn protects_tasks(&self) -> bool {

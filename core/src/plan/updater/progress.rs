@@ -120,10 +120,8 @@ impl UpdateProgress {
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
         let too_many = count(self.failed.len()) * 1000 > ratio * count(self.occupied);
         let acts = config.failure_action != FailureAction::Continue;
-        self.failed
-            .last()
-            .filter(|_| too_many && acts)
-            .map(|(_, task)| task)
+        let (_, task) = self.failed.last()?;
+        (too_many && acts).then_some(task)
     }
 
     /// Returns whether a new task fits wherever an old one is stopped.

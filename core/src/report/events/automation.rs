@@ -5,7 +5,9 @@ use crate::model::{AutomationStatus, JobStatus, RebalanceStatus, RunState, calen
 
 pub(super) fn actions(old: &AutomationStatus, new: &AutomationStatus) -> Vec<(EventAction, Attributes)> {
     let mut actions = job_actions(&old.job, &new.job);
-    if let Some(step) = new.scaled.as_ref().filter(|_| new.scaled != old.scaled) {
+    if let Some(step) = &new.scaled
+        && new.scaled != old.scaled
+    {
         let attributes = [
             ("replicas.old", step.from.to_string()),
             ("replicas.new", step.to.to_string()),
@@ -13,7 +15,9 @@ pub(super) fn actions(old: &AutomationStatus, new: &AutomationStatus) -> Vec<(Ev
         ];
         actions.push((EventAction::Autoscale, attributes.into()));
     }
-    if let Some(status) = new.rebalance.as_ref().filter(|_| new.rebalance != old.rebalance) {
+    if let Some(status) = &new.rebalance
+        && new.rebalance != old.rebalance
+    {
         actions.extend(rebalance_actions(old.rebalance.as_ref(), status));
     }
     actions
@@ -21,10 +25,8 @@ pub(super) fn actions(old: &AutomationStatus, new: &AutomationStatus) -> Vec<(Ev
 
 fn job_actions(old: &JobStatus, new: &JobStatus) -> Vec<(EventAction, Attributes)> {
     let mut actions = Vec::new();
-    if let Some(skipped) = new
-        .last_skipped
-        .as_ref()
-        .filter(|_| new.last_skipped != old.last_skipped)
+    if let Some(skipped) = &new.last_skipped
+        && new.last_skipped != old.last_skipped
     {
         actions.push((
             EventAction::RunSkip,

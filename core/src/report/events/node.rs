@@ -62,8 +62,10 @@ pub fn changes_for_node(entry: &[Event], view: &StoreView, node: &NodeId) -> Vec
                 .node
                 .as_ref()
                 .map_or(is_manager, |owner| owner == node);
-            let event = local_network_event(change, network).filter(|_| is_visible);
-            event.map(NodeChange::Object)
+            if !is_visible {
+                return None;
+            }
+            local_network_event(change, network).map(NodeChange::Object)
         }
         _ if is_manager && is_swarm => cluster_event(change).map(NodeChange::Object),
         _ => None,

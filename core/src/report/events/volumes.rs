@@ -30,7 +30,10 @@ pub(super) fn backup_actions(old: &BackupStatus, new: &BackupStatus) -> Vec<(Eve
     let error = |error: &str| Attributes::from([("error", error.to_owned())]);
     let mut events = Vec::new();
     let has_ended = old.attempted_at != new.attempted_at;
-    if let Some(backup) = new.last.as_ref().filter(|_| has_ended && old.last != new.last) {
+    if let Some(backup) = &new.last
+        && has_ended
+        && old.last != new.last
+    {
         let attributes = [("backup", backup.id.clone()), ("store", new.store.clone())];
         events.push((EventAction::Backup, attributes.into()));
     }

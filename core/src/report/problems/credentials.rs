@@ -18,9 +18,8 @@ pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
     let mut problems = Vec::from_iter(view.users().flat_map(|user| of_user(user, seen.wall)));
     problems.extend(stalled_rotation(view, seen.wall));
     problems.extend(left_behind(view));
-    if let Some(cluster) = view
-        .cluster()
-        .filter(|_| !crate::routing::certificates::hosts(view).is_empty())
+    if let Some(cluster) = view.cluster()
+        && !crate::routing::certificates::hosts(view).is_empty()
         && let (Some(account), settings) = (&cluster.status.acme_account, &cluster.spec.routing)
         && account.directory == settings.acme
         && account.email != settings.acme_email

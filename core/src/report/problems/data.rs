@@ -22,8 +22,8 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
             let has_policy = policies
                 .get(&replica.node)
                 .is_some_and(|it| it.contains_key(name));
-            if let Some((kind, cause)) =
-                backup_fault(&replica.backup).filter(|_| has_policy || replica.backup.late)
+            if let Some((kind, cause)) = backup_fault(&replica.backup)
+                && (has_policy || replica.backup.late)
             {
                 let cause = format!("on node {}, {cause}", replica.hostname);
                 let step = format!("see `shoal volume ls --cluster`, and try `shoal volume backup {name}`");

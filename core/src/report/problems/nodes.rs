@@ -34,8 +34,8 @@ fn with_culprit(view: &StoreView, node: &Node, problem: Problem) -> Problem {
         .description
         .as_ref()
         .and_then(|own| view.service(own.filling_service.as_ref()?));
-    match service.filter(|_| problem.kind == NodeCondition::DiskFull.name()) {
-        Some(service) => Problem {
+    match service {
+        Some(service) if problem.kind == NodeCondition::DiskFull.name() => Problem {
             cause: format!(
                 "{}; the service {} has written much of it",
                 problem.cause, service.spec.name
@@ -46,7 +46,7 @@ fn with_culprit(view: &StoreView, node: &Node, problem: Problem) -> Problem {
             ),
             ..problem
         },
-        None => problem,
+        _ => problem,
     }
 }
 

@@ -133,12 +133,12 @@ impl Confinement<'_> {
             .filter_map(|used| view.network(&used.network));
         for network in networks.filter(|network| !network.spec.ingress) {
             let reaches_host = network.spec.driver.is_underlay() || network.spec.host_gateways;
-            self.check_use(
-                view,
-                network.stack.as_ref().filter(|_| !reaches_host),
-                SharedKind::Network,
-                &network.spec.name,
-            )?;
+            let stack = if reaches_host {
+                None
+            } else {
+                network.stack.as_ref()
+            };
+            self.check_use(view, stack, SharedKind::Network, &network.spec.name)?;
         }
         for key in &revision.payloads {
             let payload = view

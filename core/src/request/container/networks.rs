@@ -98,7 +98,10 @@ pub(super) fn prepare_start(tx: &mut Transaction<'_>, id: &ServiceId) -> PlanRes
     let uses = explicit_networks(&service);
     let is_static = |used: &NetworkUse| used.addresses != Addresses::default();
     let is_complete = uses.len() == service.endpoint.networks.len() && !uses.iter().any(is_static);
-    let Some(standalone) = service.spec.own.as_ref().filter(|_| !is_complete) else {
+    if is_complete {
+        return Ok(());
+    }
+    let Some(standalone) = &service.spec.own else {
         return Ok(());
     };
     take_static_addresses(tx, id, &standalone.node, &service.spec);

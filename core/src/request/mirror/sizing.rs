@@ -134,8 +134,10 @@ fn grow(view: &StoreView, mirror: &mut Mirror, size: u64, probes: &mut Probes) -
         MirrorPhase::Emptying => mirror.phase = MirrorPhase::Active,
         MirrorPhase::Preparing | MirrorPhase::Filling | MirrorPhase::Active | MirrorPhase::Ended => {}
     }
-    for copy in mirror.copies().filter(|_| size > mirror.size) {
-        reserve(view, &copy.node, size - mirror.size, probes)?;
+    if size > mirror.size {
+        for copy in mirror.copies() {
+            reserve(view, &copy.node, size - mirror.size, probes)?;
+        }
     }
     (mirror.size, mirror.error) = (size, String::new());
     Ok(())

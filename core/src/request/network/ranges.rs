@@ -145,8 +145,10 @@ fn check_takeover(
 /// Returns when the quarantine of a removed network ends. A node's own network has none to wait for, because
 /// no other node knew its addresses.
 fn quarantined_until(tx: &Transaction<'_>, removed: &Network) -> Option<Timestamp> {
-    let until = tx.allocator.quarantined_until(removed, tx.now);
-    until.filter(|_| removed.spec.node.is_none())
+    if removed.spec.node.is_some() {
+        return None;
+    }
+    tx.allocator.quarantined_until(removed, tx.now)
 }
 
 /// Returns whether the new network can inherit all subnets of the removed network `other`. Addresses are

@@ -57,9 +57,12 @@ pub(super) fn merge_node_options(view: &StoreView, spec: &NetworkSpec) -> PlanRe
     let existing = view
         .network_by_name(&spec.name)
         .filter(|existing| existing.spec.config_only);
-    let Some(existing) = existing.filter(|_| spec.config_only && !spec.node_options.is_empty()) else {
+    let Some(existing) = existing else {
         return Ok(None);
     };
+    if !spec.config_only || spec.node_options.is_empty() {
+        return Ok(None);
+    }
     if !spec.subnets.is_empty() && spec.subnets != existing.spec.subnets {
         let message = format!(
             "configuration {:?} exists with other subnets; all nodes of a network share its subnets",

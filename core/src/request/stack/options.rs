@@ -152,9 +152,10 @@ impl Deploy<'_> {
             .iter()
             .filter(|change| change.action != StackAction::Create)
         {
-            let old = base
-                .service_by_name(&change.service)
-                .filter(|_| is_replaced(tx, &change.service));
+            if !is_replaced(tx, &change.service) {
+                continue;
+            }
+            let old = base.service_by_name(&change.service);
             let tasks = old.into_iter().flat_map(|old| base.tasks_of_service(&old.id));
             for task in tasks.filter(|task| task.is_wanted()) {
                 let stop = StopOptions {

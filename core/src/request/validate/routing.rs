@@ -153,10 +153,10 @@ fn route(errors: &mut FieldErrors, field: &str, route: &HttpRoute) {
     }
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~@+".contains(&byte);
     let is_segment = |it: &str| !matches!(it, "" | "." | "..") && it.bytes().all(is_allowed);
-    let segments = path
-        .strip_suffix('/')
-        .filter(|_| route.options.matching != PathMatch::Segments)
-        .unwrap_or(path);
+    let segments = match path.strip_suffix('/') {
+        Some(stripped) if route.options.matching != PathMatch::Segments => stripped,
+        _ => path,
+    };
     if !segments.is_empty()
         && !segments
             .strip_prefix('/')

@@ -11,7 +11,9 @@ const CPU_PERIODS: RangeInclusive<u64> = 1000..=1_000_000;
 const MIN_CPU_QUOTA: i64 = 1000;
 
 pub(super) fn check(errors: &mut FieldErrors, spec: &ContainerSpec) {
-    if let Some(option) = spec.option_with_host_users().filter(|_| spec.has_private_users()) {
+    if let Some(option) = spec.option_with_host_users()
+        && spec.has_private_users()
+    {
         errors.invalid(
             "task.container.user_namespace",
             format!("`userns_mode: private` cannot be combined with `{option}`, which needs the host's users; remove one of them"),

@@ -169,9 +169,10 @@ fn shared_namespaces(
 fn short_name<'a>(stack: &StackSpec, name: &'a str) -> &'a str {
     let stored = name.strip_prefix(stack.name.as_str());
     let inner = stored.and_then(|rest| rest.strip_prefix('_'));
-    inner
-        .filter(|_| !stack.services.contains_key(name))
-        .unwrap_or(name)
+    match inner {
+        Some(inner) if !stack.services.contains_key(name) => inner,
+        _ => name,
+    }
 }
 
 /// Returns a pair (service, other) for each service that another must wait for: its dependencies, and the

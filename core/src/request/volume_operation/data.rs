@@ -44,11 +44,10 @@ fn restored_identity(tx: &mut Transaction<'_>, target: &Node, volume: &Operation
     let known = record
         .and_then(|it| it.data.clone())
         .or_else(|| backup.lineage.as_ref()?.data.clone());
-    Some(
-        known
-            .filter(|_| !is_copy(volume))
-            .unwrap_or_else(|| DataId::mint(tx.ids)),
-    )
+    match known {
+        Some(known) if !is_copy(volume) => Some(known),
+        _ => Some(DataId::mint(tx.ids)),
+    }
 }
 
 /// Returns whether a restore takes its backup from another volume's repository.

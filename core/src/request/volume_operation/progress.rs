@@ -375,14 +375,12 @@ fn install(
 
 /// Records which backup the replica's data now stems from.
 fn record_restore(tx: &mut Transaction<'_>, volume: &OperationVolume) {
-    let Some((policy, backup)) = volume
-        .policy
-        .as_ref()
-        .zip(volume.backup.as_ref())
-        .filter(|_| !is_copy(volume))
-    else {
+    let Some((policy, backup)) = volume.policy.as_ref().zip(volume.backup.as_ref()) else {
         return;
     };
+    if is_copy(volume) {
+        return;
+    }
     let mut point = RestorePoint {
         store: policy.store.clone(),
         backup: backup.id.clone(),

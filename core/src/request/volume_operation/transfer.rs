@@ -303,7 +303,8 @@ fn choose_target<'a>(
         .into_iter()
         .filter(|user| host_paths::is_movable(user.service))
         .collect();
-    let followers = Followers::new(view, &followers, source.filter(|_| is_leaving), tx.now);
+    let leaving = if is_leaving { source } else { None };
+    let followers = Followers::new(view, &followers, leaving, tx.now);
     let cost = |node: &'a Node| obstacle(view, node, names).map_or_else(|| followers.cost(node), Err);
     if let Some(node) = named {
         check_ready(node)?;

@@ -37,8 +37,9 @@ fn replaced<'a>(review: &'a DataReview<'_>) -> impl Iterator<Item = &'a Service>
         let new = review.after.service(&old.id);
         new.is_none_or(|new| new.revision != old.revision || new.spec.mode.replicas() == Some(0))
     };
-    let stack = review.stack.filter(|_| review.is_deploy).into_iter();
+    let stack = if review.is_deploy { review.stack } else { None };
     let services = stack
+        .into_iter()
         .flat_map(|stack| review.before.services_of_stack(&stack.id))
         .map(|service| &**service);
     services.filter(move |service| {

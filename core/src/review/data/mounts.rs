@@ -77,9 +77,10 @@ impl<'a> DataMount<'a> {
             } => {
                 // A mount without options uses an existing volume as it is.
                 let existing = survey.nodes.values().find_map(|node| node.drivers.get(name));
-                let driver = existing
-                    .filter(|_| is_node_local(driver) && driver.options.is_empty())
-                    .unwrap_or(driver);
+                let driver = match existing {
+                    Some(existing) if is_node_local(driver) && driver.options.is_empty() => existing,
+                    _ => driver,
+                };
                 (
                     name,
                     VolumeDriver::bound_dir(&driver.options).unwrap_or(name),

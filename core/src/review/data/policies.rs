@@ -65,7 +65,11 @@ pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding
     let all = DataMount::all(&review.peers, survey);
     let mut warnings = BTreeSet::new();
     for mount in DataMount::all(&review.services, survey) {
-        let default = backups.default.as_ref().filter(|_| !mount.mount.read_only);
+        let default = if mount.mount.read_only {
+            None
+        } else {
+            backups.default.as_ref()
+        };
         if let Some(policy) = backups.volumes.get(mount.name).or(default) {
             // No file has asked for the default policy, so no edit could remove a warning about it.
             let code = if *policy == default_policy() {

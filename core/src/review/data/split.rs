@@ -71,7 +71,7 @@ fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
         DataPlacement::Wait(_) | DataPlacement::Anywhere => return None,
     };
     let obstacles = locations.into_iter().map(|location| {
-        let node = view.node(&location.node).filter(|_| location.exists)?;
+        if !location.exists { return None; } let node = view.node(&location.node)?;
         let (first, here) = (location.volume, node.name());
         if !is_allowed(node, spec) {
             return Some(format!(
@@ -158,13 +158,14 @@ impl<'a> Layout<'a> {
     /// Returns a service with one task, on whose node all tasks of this one must run.
     fn anchor(&self, service: &Service) -> Option<&'a Service> {
         let affinity = &service.spec.automation.affinity;
-        let near = affinity
-            .near
-            .iter()
-            .filter(|_| affinity.by.is_none())
-            .map(String::as_str);
-        let names = near.chain(service.spec.task.container.shares_with());
-        let others = names.filter_map(|name| self.review.after.service_by_name(name));
+        let mut names: Vec<&str> = Vec::new();
+        if affinity.by.is_none() {
+            names.extend(affinity.near.iter().map(String::as_str));
+        }
+        names.extend(service.spec.task.container.shares_with());
+        let others = names
+            .into_iter()
+            .filter_map(|name| self.review.after.service_by_name(name));
         others.map(|it| &**it).find(|it| max_tasks(it) == 1)
     }
 

@@ -99,12 +99,12 @@ impl<'t, C: TypeCheck> Parser<'t, C> {
         if arguments.is_empty() && piped.is_none() {
             return Ok((Command::Value(operand), kind));
         }
-        let name = operand
-            .path
-            .pop()
-            .filter(|_| self.dialect.syntax == Syntax::Extended);
+        let name = match operand.path.pop() {
+            Some(name) if self.dialect.syntax == Syntax::Extended => name,
+            _ => return Err(format!("{first} is not a function and takes no arguments")),
+        };
         let method = Command::Method {
-            name: name.ok_or_else(|| format!("{first} is not a function and takes no arguments"))?,
+            name,
             receiver: operand,
             arguments,
         };

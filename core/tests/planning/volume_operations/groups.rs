@@ -142,8 +142,9 @@ fn the_volumes_of_a_service_and_its_sidecar_move_together() {
             Action::Run(job) => {
                 let is_stopped = hosts(&world, "s_app").is_empty() && hosts(&world, "s_side").is_empty();
                 jobs.push((job, is_stopped));
-                for name in ["data", "log"].iter().filter(|_| job == Job::Install) {
-                    give_volume(&mut world, &two, name);
+                if job == Job::Install {
+                    give_volume(&mut world, &two, "data");
+                    give_volume(&mut world, &two, "log");
                 }
             }
             other => break assert_eq!(other, Action::End(Ending::Complete)),

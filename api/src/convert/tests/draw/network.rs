@@ -224,8 +224,9 @@ impl ValueGen {
 
     pub(in super::super) fn tables(&mut self) -> TablesDiff {
         let pools = self.maybe(|d| d.list(Self::range));
+        let port = self.maybe(|_| 4789);
         TablesDiff {
-            data_path_port: self.maybe(|_| 4789).filter(|_| pools.is_some()),
+            data_path_port: if pools.is_some() { port } else { None },
             pools,
             networks: self
                 .list(|d| (d.network_id(), d.maybe(Self::table_network)))

@@ -166,12 +166,13 @@ impl Candidates {
 
     /// Describes the newest backup of other data that had this name, as before the volume was removed by mistake.
     fn earlier_history(&self, query: BackupQuery<'_>) -> Option<String> {
+        if query.is_recovery {
+            return None;
+        }
         let others = self.backups.iter().filter(|backup| {
             self.history.relation(backup) == Relation::Foreign && query.at.is_none_or(|at| backup.time <= at)
         });
-        let newest = others
-            .max_by_key(|backup| instant(backup))
-            .filter(|_| !query.is_recovery)?;
+        let newest = others.max_by_key(|backup| instant(backup))?;
         Some(format!(
             "{} also has an earlier history of other data, which ends with {}; to restore that instead, pass --backup {:.8}",
             self.subject,
