@@ -71,7 +71,10 @@ fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
         DataPlacement::Wait(_) | DataPlacement::Anywhere => return None,
     };
     let obstacles = locations.into_iter().map(|location| {
-        if !location.exists { return None; } let node = view.node(&location.node)?;
+        if !location.exists {
+            return None;
+        }
+        let node = view.node(&location.node)?;
         let (first, here) = (location.volume, node.name());
         if !is_allowed(node, spec) {
             return Some(format!(
