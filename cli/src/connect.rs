@@ -157,16 +157,22 @@ impl HostArgs {
     /// Returns the host from `--host` or `SHOAL_HOST`. `--context` overrides `SHOAL_HOST`, so that a command
     /// never reaches a different cluster than its command line names.
     fn selected_host(&self) -> Option<String> {
-        let from_env = || env_var("SHOAL_HOST").filter(|_| self.context.is_none());
-        self.host.clone().or_else(from_env)
+        if self.context.is_some() {
+            return self.host.clone();
+        }
+        self.host.clone().or_else(|| env_var("SHOAL_HOST"))
     }
 
     /// Returns the context in use, or `None` if there is none or a host overrides it.
     pub(crate) fn selected_context(&self) -> Option<String> {
-        let saved = || current_context().filter(|_| env::var_os("SHOAL_RUN_DIR").is_none());
+        if self.selected_host().is_some() {
+            return None;
+        }
         let chosen = self.context.clone().or_else(|| env_var("SHOAL_CONTEXT"));
-        let chosen = chosen.or_else(saved);
-        chosen.filter(|_| self.selected_host().is_none())
+        if env::var_os("SHOAL_RUN_DIR").is_some() {
+            return chosen;
+        }
+        chosen.or_else(current_context)
     }
 }
 

@@ -73,7 +73,9 @@ impl Router {
     {
         let path = request.uri().path();
         let caller = request.extensions().get::<Caller>();
-        if let Some(caller) = caller.filter(|_| path == relay::RELAY_PATH) {
+        if let Some(caller) = caller
+            && path == relay::RELAY_PATH
+        {
             let manager = caller.peer.clone();
             return self.0.relay_server.serve(manager, request).await;
         }

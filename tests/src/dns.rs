@@ -94,8 +94,7 @@ pub(crate) fn serve(query: &[u8], names: &[(String, IpAddr)]) -> Result<Vec<u8>>
     let known = names.iter().any(|(name, _)| *name == queried);
     let records: Vec<_> = names
         .iter()
-        .filter(|(name, address)| *name == queried && (kind == A) == address.is_ipv4())
-        .filter(|_| kind == A || kind == AAAA)
+        .filter(|(name, address)| *name == queried && kind == if address.is_ipv4() { A } else { AAAA })
         .collect();
     let mut bytes = query[..2].to_vec();
     bytes.extend([

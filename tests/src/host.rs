@@ -116,7 +116,9 @@ impl Host {
             .prefix("shoal-test-")
             .tempdir_in("/var/tmp")?;
         let root = RootFileSystem::new(dir.path(), options.disk, options.ext4)?;
-        options.user = options.user.or(User::from_environment().filter(|_| options.dev));
+        if options.dev {
+            options.user = options.user.or(User::from_environment());
+        }
         let cgroup_name = dir.path().file_name().unwrap_or_default().to_string_lossy();
         let is_delegated = options.user == Some(User::Delegated);
         let host = Self {

@@ -126,7 +126,9 @@ impl Host {
             // A process may exit during the scan.
             let comm = fs::read_to_string(path.join("comm")).unwrap_or_default();
             let on_host = fs::read_link(path.join("ns/mnt")).is_ok_and(|mount| mount == ours);
-            found.extend(pid.ok().filter(|_| on_host && comm.trim_end() == name));
+            if on_host && comm.trim_end() == name {
+                found.extend(pid.ok());
+            }
         }
         Ok(found)
     }

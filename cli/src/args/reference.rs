@@ -65,8 +65,10 @@ fn command_row(command: &Command) -> [String; 2] {
 }
 
 fn argument_row(arg: &Arg) -> [String; 2] {
-    let short = arg.get_short().filter(|_| arg.get_long().is_some());
-    let short = short.map(|short| format!("-{short}, ")).unwrap_or_default();
+    let short = match arg.get_short() {
+        Some(short) if arg.get_long().is_some() => format!("-{short}, "),
+        _ => String::new(),
+    };
     let help = arg.get_long_help().or(arg.get_help());
     let mut sentences = Vec::from_iter(help.map(|help| escape(help.to_string().trim_end_matches('.'))));
     let mut list = |label: &str, mut values: Vec<String>| {
@@ -82,14 +84,13 @@ fn argument_row(arg: &Arg) -> [String; 2] {
             "Values",
             values.map(|value| value.get_name().to_owned()).collect(),
         );
-        let defaults = arg
-            .get_default_values()
-            .iter()
-            .filter(|_| !arg.is_hide_default_value_set());
-        list(
-            "Default",
-            defaults.map(|value| value.display().to_string()).collect(),
-        );
+        if !arg.is_hide_default_value_set() {
+            let defaults = arg.get_default_values().iter();
+            list(
+                "Default",
+                defaults.map(|value| value.display().to_string()).collect(),
+            );
+        }
     }
     list(
         "Environment",

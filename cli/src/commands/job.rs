@@ -130,8 +130,9 @@ async fn change(connection: &Connection, job: JobArg, action: JobAction) -> Resu
 async fn start(connection: &Connection, job: JobArg, wait: WaitArgs) -> Result<()> {
     let job = change(connection, job, JobAction::Run).await?;
     let requested = job.automation.job.runs.iter().rfind(|run| run.due.is_none());
-    let Some(JobRun { number, .. }) = requested.filter(|_| job.is_scheduled() && !wait.detach) else {
-        return wait.wait(connection, vec![job.id.to_string()]).await;
+    let number = match requested {
+        Some(JobRun { number, .. }) if job.is_scheduled() && !wait.detach => number,
+        _ => return wait.wait(connection, vec![job.id.to_string()]).await,
     };
     let name = &job.spec.name;
     let report = |text: &str| {

@@ -125,7 +125,10 @@ pub(crate) async fn warn_of_bad_certificates(connection: &Connection, services: 
             HttpRoute::try_from(summary.route?).ok()?,
             summary.certificate?.error,
         );
-        let secret = route.tls.secret().filter(|_| !error.is_empty())?;
+        if error.is_empty() {
+            return None;
+        }
+        let secret = route.tls.secret()?;
         Some(format!("route {route}: secret {secret}: {error}"))
     });
     print_warnings(&warnings.collect::<Vec<_>>());

@@ -217,7 +217,10 @@ fn for_services(command: &Command, names: &[String], found: &NamedServices) -> R
     let are_services = names
         .iter()
         .all(|name| found.full_names.contains_key(name) && !name.contains('.'));
-    if let Some(verb) = verb.filter(|_| are_services && found.is_project_cluster) {
+    if let Some(verb) = verb
+        && are_services
+        && found.is_project_cluster
+    {
         return Ok(Some(Command::Compose(Box::new(ComposeCommandArgs::of_verb(
             verb,
             names.to_vec(),

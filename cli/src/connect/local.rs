@@ -14,9 +14,8 @@ use std::{
 pub(crate) fn socket() -> PathBuf {
     match env::var_os("SHOAL_RUN_DIR") {
         Some(run) => PathBuf::from(run).join("shoal.sock"),
-        None => dev_socket()
-            .filter(|_| !Path::new(SOCKET).exists())
-            .unwrap_or(SOCKET.into()),
+        None if Path::new(SOCKET).exists() => SOCKET.into(),
+        None => dev_socket().unwrap_or(SOCKET.into()),
     }
 }
 
@@ -24,10 +23,13 @@ pub(crate) fn socket() -> PathBuf {
 pub(crate) async fn cluster_socket() -> PathBuf {
     let path = socket();
     let is_installed = env::var_os("SHOAL_RUN_DIR").is_none() && path == Path::new(SOCKET);
-    let Some(dev) = dev_socket().filter(|_| is_installed) else {
-        return path;
-    };
-    if is_unused(&path).await { dev } else { path }
+    if is_installed
+        && let Some(dev) = dev_socket()
+        && is_unused(&path).await
+    {
+        return dev;
+    }
+    path
 }
 
 /// Returns whether this machine has a daemon, or the data of a `dev up` that is not running now.

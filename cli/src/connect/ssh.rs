@@ -185,7 +185,9 @@ pub(crate) async fn read_greeting(
 pub(super) async fn connect(destinations: &[Destination], context: Option<&str>) -> Result<Channel> {
     let mut all = destinations.to_vec();
     let mut first = Some(dial_any(&mut all).await?);
-    if let Some(context) = context.filter(|_| all != destinations) {
+    if let Some(context) = context
+        && all != destinations
+    {
         // Without this order, the next command is only slower.
         drop(Learned::Managers.save(context, &Vec::from_iter(all.iter().map(ToString::to_string))));
     }

@@ -107,7 +107,7 @@ impl<'v> Host<'v> for JsonHost<'v> {
             // Docker's JSON for networks and images has `Id`, but its templates also accept `ID`.
             match found
                 .get(name)
-                .or_else(|| found.get("Id").filter(|_| name == "ID"))
+                .or_else(|| if name == "ID" { found.get("Id") } else { None })
             {
                 Some(inner) => found = inner,
                 None if level < required_levels => return Err(self.unknown_field(name)),

@@ -32,7 +32,10 @@ impl Progress {
             .services
             .values()
             .find(|watched| watched.failure(now).is_some())?;
-        let revision = watched.service.as_ref().filter(|_| !watched.removed)?.revision;
+        if watched.removed {
+            return None;
+        }
+        let revision = watched.service.as_ref()?.revision;
         let failed = watched.tasks.values().filter(|task| {
             // After a rollback, the failed tasks are those of the abandoned revision.
             let has_failed = match task.status.state {
@@ -106,21 +109,25 @@ impl ServiceProgress {
                 return Some(format!("the {operation} of {name} is paused: {}", update.message));
             }
         }
-        if let Some(reason) = self.rolled_back.as_ref().filter(|_| self.is_complete()) {
+        if let Some(reason) = &self.rolled_back
+            && self.is_complete()
+        {
             return Some(format!("{name} runs its earlier revision again: {reason}"));
         }
         // Skip this check for a job with `max_attempts`: it may fail as often as its restart policy allows.
         let policy = &service.spec.task.restart;
         let has_limit = service.spec.mode.is_job() && policy.max_attempts.is_some();
-        for (slot, failed) in self.failures.iter().filter(|_| !has_limit) {
-            let last = failed.last().and_then(|id| self.tasks.get(id));
-            let rejected = failed.iter().filter_map(|id| self.tasks.get(id));
-            let rejected = rejected
-                .filter(|task| task.status.state == TaskState::Rejected)
-                .count();
-            let before = self.failed_before.get(slot).copied().unwrap_or_default();
-            if rejected >= MAX_REJECTIONS || failed.len().saturating_add(before) >= MAX_FAILURES {
-                return Some(repeated_failure(&self.slot_name(slot), last));
+        if !has_limit {
+            for (slot, failed) in &self.failures {
+                let last = failed.last().and_then(|id| self.tasks.get(id));
+                let rejected = failed.iter().filter_map(|id| self.tasks.get(id));
+                let rejected = rejected
+                    .filter(|task| task.status.state == TaskState::Rejected)
+                    .count();
+                let before = self.failed_before.get(slot).copied().unwrap_or_default();
+                if rejected >= MAX_REJECTIONS || failed.len().saturating_add(before) >= MAX_FAILURES {
+                    return Some(repeated_failure(&self.slot_name(slot), last));
+                }
             }
         }
         if let Some(reason) = self.final_failure() {

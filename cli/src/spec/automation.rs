@@ -149,10 +149,8 @@ impl AffinityFlags {
                     .collect();
             }
         }
-        let kept = affinity
-            .by
-            .take()
-            .filter(|_| affinity.services().next().is_some());
+        let has_services = affinity.services().next().is_some();
+        let kept = if has_services { affinity.by.take() } else { None };
         affinity.by = self.placement_by.clone().or(kept).filter(|label| label != "node");
     }
 }

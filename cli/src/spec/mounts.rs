@@ -161,7 +161,9 @@ impl MountOptions {
     fn into_source(self) -> Result<MountSource, String> {
         let kind = self.kind.as_deref().unwrap_or("volume");
         let foreign = self.option_types.iter().find(|owner| **owner != kind);
-        if let Some(foreign) = foreign.filter(|_| TYPES.contains(&kind)) {
+        if let Some(foreign) = foreign
+            && TYPES.contains(&kind)
+        {
             return Err(format!(
                 "options that begin with {foreign}- are for mounts of type {foreign}, not {kind}"
             ));

@@ -119,7 +119,11 @@ pub(crate) fn update_networks(
     for name in removed {
         let before = task.networks.len();
         task.networks.retain(|attachment| attachment.network != *name);
-        let shared = parse_service_ref(name).filter(|_| task.container.network == NetworkMode::Service);
+        let shared = if task.container.network == NetworkMode::Service {
+            parse_service_ref(name)
+        } else {
+            None
+        };
         if parse_mode(name) == Some(task.container.network)
             || shared.is_some() && shared == task.container.network_service
         {

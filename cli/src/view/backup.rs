@@ -102,10 +102,8 @@ pub(crate) fn backup_listing(listed: v1::ListBackupsResponse, now: WallTime, no_
             (!is_intact).then_some("damaged"),
             backup.pinned.then_some("pinned"),
             // The cluster backups of older releases, with generation 0, only count as requested.
-            lineage
-                .and_then(|it| it.requested_at)
-                .filter(|_| backup.generation > 0)
-                .map(|_| "manual"),
+            (backup.generation > 0 && lineage.is_some_and(|it| it.requested_at.is_some()))
+                .then_some("manual"),
             listed.inherited.contains(&backup.id).then_some("inherited"),
             listed.foreign.contains(&backup.id).then_some("other history"),
         ];

@@ -33,9 +33,11 @@ pub(crate) fn listing(summaries: &[Summary], now: WallTime) -> Listing {
     {
         let (spec, status) = (&summary.service.spec, &summary.service.automation.job);
         let cron = spec.automation.schedule.as_ref().map(|schedule| &schedule.cron);
-        let next_at = cron
-            .filter(|_| !status.suspended)
-            .and_then(|cron| cron.next_after(status.handled_until));
+        let next_at = if status.suspended {
+            None
+        } else {
+            cron.and_then(|cron| cron.next_after(status.handled_until))
+        };
         let last = match status.runs.last() {
             _ if cron.is_none() => format!("{} running, {} completed", summary.running, summary.completed),
             Some(JobRun {

@@ -117,9 +117,11 @@ fn upgrade(dashboard: &Dashboard, request: Request<Incoming>, entrance: Entrance
         StatusCode::BAD_REQUEST,
         "expected a WebSocket handshake of version 13",
     ))?;
-    let quotas = address
-        .filter(|_| entrance == Entrance::Proxy)
-        .map(Quota::logins_from);
+    let quotas = if entrance == Entrance::Proxy {
+        address.map(Quota::logins_from)
+    } else {
+        None
+    };
     let pending = dashboard.quotas.acquire(quotas.into_iter().chain([quota]));
     let pending = pending.ok_or(Refusal(
         StatusCode::TOO_MANY_REQUESTS,
@@ -131,10 +133,12 @@ fn upgrade(dashboard: &Dashboard, request: Request<Incoming>, entrance: Entrance
 }
 
 fn handshake(headers: &HeaderMap) -> Option<Reply> {
-    let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| {
-        header_text(headers, header::UPGRADE).eq_ignore_ascii_case("websocket")
-            && header_text(headers, header::SEC_WEBSOCKET_VERSION) == "13"
-    })?;
+    if !header_text(headers, header::UPGRADE).eq_ignore_ascii_case("websocket")
+        || header_text(headers, header::SEC_WEBSOCKET_VERSION) != "13"
+    {
+        return None;
+    }
+    let key = headers.get(header::SEC_WEBSOCKET_KEY)?;
     let accept = digest(
         &SHA1_FOR_LEGACY_USE_ONLY,
         &[key.as_bytes(), WEBSOCKET_GUID.as_bytes()].concat(),

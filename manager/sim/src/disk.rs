@@ -92,7 +92,9 @@ impl Disk {
                 continue;
             }
             counters.fault(Fault::UnsyncedLost);
-            if let Some(snapshot) = batch.snapshot.as_ref().filter(|_| rng.chance(500)) {
+            if let Some(snapshot) = &batch.snapshot
+                && rng.chance(500)
+            {
                 keep_newest(&mut self.durable, SavedSnapshot::from_raft(snapshot));
             } else if !batch.entries.is_empty() && rng.chance(500) {
                 // The write is torn. The real log detects that with checksums, so the batch is discarded

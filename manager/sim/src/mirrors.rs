@@ -293,10 +293,10 @@ impl World {
             return Ok(());
         }
         (agent.is_confirmed, agent.known) = (record.is_some(), record.unwrap_or(call.known));
-        call.step
-            .action
-            .filter(|_| is_accepted)
-            .map_or(Ok(()), |it| self.execute(call.from, it))
+        match call.step.action {
+            Some(action) if is_accepted => self.execute(call.from, action),
+            _ => Ok(()),
+        }
     }
 
     fn apply(&mut self, from: usize, known: &Mirror, proposal: Option<Proposal>) -> bool {

@@ -222,19 +222,19 @@ fn payload_request(view: &StoreView, rng: &mut Rng) -> Request {
     let (kind, name) = (PayloadKind::Config, "unused".to_owned());
     let content = rng.between(0, 3).to_string().into_bytes().into();
     let payloads: Vec<_> = view.payloads().filter(|it| it.stack.is_some()).collect();
-    match rng.pick(&payloads).filter(|_| rng.chance(500)) {
-        Some(payload) => Request::UpdatePayload {
+    match rng.pick(&payloads) {
+        Some(payload) if rng.chance(500) => Request::UpdatePayload {
             kind,
             reference: payload.spec.name.clone(),
             version: payload.meta.version,
             labels: payload.spec.labels.clone(),
             content: Some(content),
         },
-        None if view.payload_by_name(kind, &name).is_some() => Request::RemovePayload {
+        _ if view.payload_by_name(kind, &name).is_some() => Request::RemovePayload {
             kind,
             reference: name,
         },
-        None => Request::CreatePayload {
+        _ => Request::CreatePayload {
             spec: PayloadSpec {
                 kind,
                 name,

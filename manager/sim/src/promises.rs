@@ -38,7 +38,10 @@ impl Executions {
         process: &Process,
         workers: &[Worker],
     ) -> Result<(), String> {
-        let Some(service) = view.service(&process.service).filter(|_| process.run > 0) else {
+        if process.run == 0 {
+            return Ok(());
+        }
+        let Some(service) = view.service(&process.service) else {
             return Ok(());
         };
         let (name, run) = (&service.spec.name, process.run);
@@ -192,12 +195,12 @@ fn check_data(view: &StoreView, old: Option<&Task>, task: &Task) -> Result<(), S
 /// Checks that a stopped service gets no task. A user may still run a job by hand, or try canaries.
 fn check_stays_stopped(view: &StoreView, task: &Task) -> Result<(), String> {
     let service = view.service(&task.service).filter(|service| service.is_stopped());
-    match service.filter(|_| task.run == 0 && !task.slot.is_canary()) {
-        Some(service) => Err(format!(
+    match service {
+        Some(service) if task.run == 0 && !task.slot.is_canary() => Err(format!(
             "{} is stopped, but got the task {}",
             service.spec.name, task.id
         )),
-        None => Ok(()),
+        _ => Ok(()),
     }
 }
 

@@ -10,17 +10,19 @@ use shoal_core::{
 /// Returns the next request of a user, a node or the leader. Some come too early.
 pub(super) fn request(view: &StoreView, rng: &mut Rng) -> Request {
     let name = format!("root {}", view.index());
-    Request::ChangeTrust(match awaited_nodes(view).filter(|_| rng.chance(950)).as_deref() {
-        None => TrustChange::Rotate {
+    Request::ChangeTrust(match awaited_nodes(view) {
+        Some(awaited) if rng.chance(950) => match awaited.first() {
+            Some(node) if rng.chance(800) => TrustChange::Confirm {
+                node: node.id.clone(),
+                step: root_step(view),
+            },
+            _ => TrustChange::Advance,
+        },
+        _ => TrustChange::Rotate {
             sealed_key: name.clone().into(),
             certificate: name,
             skips_down: false,
         },
-        Some([node, ..]) if rng.chance(800) => TrustChange::Confirm {
-            node: node.id.clone(),
-            step: root_step(view),
-        },
-        Some(_) => TrustChange::Advance,
     })
 }
 

@@ -374,8 +374,9 @@ impl Worker {
             ) || has_new_blocker
             {
                 self.dirty.insert(id);
-                self.started
-                    .extend(held.running_process().filter(|_| !was_running).cloned());
+                if !was_running {
+                    self.started.extend(held.running_process().cloned());
+                }
             }
             if now < self.slow_until {
                 held.next_move += rng.between(0, 2000 * MS);

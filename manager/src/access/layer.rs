@@ -116,7 +116,11 @@ where
         .await
         .map_err(|details| status(*details));
     // The manager that received a forwarded call has recorded it.
-    let audit = guard.audit.as_ref().filter(|_| caller.via.is_none());
+    let audit = if caller.via.is_none() {
+        guard.audit.as_ref()
+    } else {
+        None
+    };
     let is_described = audit.is_some() && crate::audit::reads_request(&path);
     let is_node_call = caller.scope.rights().is_some() && route(&path) == Some(Route::Node);
     let message = match (is_described || is_node_call) && (verdict.is_ok() || caller.peer.user().is_some()) {

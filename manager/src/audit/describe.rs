@@ -80,7 +80,10 @@ pub(super) fn objects(view: &StoreView, path: &str, message: &[u8]) -> String {
 
 /// Returns the Git commit of a deploy.
 pub(super) fn commit(call: &str, message: &[u8]) -> Option<String> {
-    let request: v1::DeployStackRequest = decode(Some(message).filter(|_| call == "Control/DeployStack")?)?;
+    if call != "Control/DeployStack" {
+        return None;
+    }
+    let request: v1::DeployStackRequest = decode(message)?;
     Some(sanitize(&format!("{:.80}", request.commit)))
 }
 

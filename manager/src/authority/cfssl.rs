@@ -151,9 +151,10 @@ async fn request_certificate(
     if let Some(message) = reply["errors"][0]["message"].as_str() {
         return Err(CaFailure::Refused(message.to_owned()));
     }
-    let certificate = reply["result"]["certificate"].as_str();
-    let certificate = certificate.filter(|_| response.status().is_success() && reply["success"] == true);
-    let certificate = certificate.ok_or(CaFailure::NoCertificate(response.status().as_u16()))?;
+    let certificate = match reply["result"]["certificate"].as_str() {
+        Some(certificate) if response.status().is_success() && reply["success"] == true => certificate,
+        _ => return Err(CaFailure::NoCertificate(response.status().as_u16())),
+    };
     request.verify(certificate, root_pem, wall_now())?;
     Ok(certificate.to_owned())
 }

@@ -45,8 +45,9 @@ impl CongestionMonitor {
 
     /// Waits until a congested runtime has run the probe.
     pub(super) async fn cleared(&mut self) {
-        let Some((task, _)) = self.probe.as_mut().filter(|_| self.is_congested) else {
-            return std::future::pending().await;
+        let task = match &mut self.probe {
+            Some((task, _)) if self.is_congested => task,
+            _ => return std::future::pending().await,
         };
         // An error means that the runtime is shutting down.
         drop(task.await);

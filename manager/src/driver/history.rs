@@ -74,7 +74,9 @@ impl EventHistory {
     }
 
     pub(super) fn record(&mut self, changes: &[Event], before: &StoreView, after: &StoreView) {
-        if let Some(first) = changes.first().filter(|_| self.fresh) {
+        if let Some(first) = changes.first()
+            && self.fresh
+        {
             // After a restart, the replayed log has events from before this history was created, so move
             // `known_since` back.
             self.known_since = self.known_since.min(first.wall);

@@ -136,7 +136,7 @@ impl AlertSender {
         due: Option<Notification>,
     ) -> AlertReceiver {
         let is_heartbeat = receiver.spec.format == AlertFormat::Heartbeat;
-        let due = due.filter(|_| !is_heartbeat);
+        let due = if is_heartbeat { None } else { due };
         // After a failure, only a delivery shows that the receiver works again. It gets a test if nothing is due any more.
         if due.is_some() || is_heartbeat || has_failed(&receiver) {
             let message = Message::new(&self.0.view(), due.clone().unwrap_or_default());
@@ -147,7 +147,9 @@ impl AlertSender {
             receiver.error = failure.error;
             receiver.is_partly_delivered = failure.is_partial;
         }
-        if let Some(delivered) = due.filter(|_| !has_failed(&receiver)) {
+        if let Some(delivered) = due
+            && !has_failed(&receiver)
+        {
             receiver.notified = delivered.notified;
         }
         if receiver != stored {

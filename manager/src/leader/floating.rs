@@ -125,7 +125,11 @@ impl AddressKeeper {
                 Some(node) => self.examine_holder(it, node).await,
                 None => Verdict::Unfit(None),
             };
-            let mut error = hook.borrow().clone().filter(|_| verdict.is_holding());
+            let mut error = if verdict.is_holding() {
+                hook.borrow().clone()
+            } else {
+                None
+            };
             bad_since = verdict.is_bad().then(|| bad_since.unwrap_or(start));
             if holder.is_none() || bad_since.take_if(|since| since.elapsed() >= FAULT_TIME).is_some() {
                 error = self.replace_holder(it, verdict).await.err().or(error);

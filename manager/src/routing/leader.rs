@@ -230,7 +230,9 @@ impl LeaderRouter {
         call: &BufferedCall,
     ) -> Result<Result<Response<Body>, BoxError>, Status> {
         let head = call.forwarded_head();
-        if let Some(relay) = link.relay.filter(|_| call.can_relay()) {
+        if let Some(relay) = link.relay
+            && call.can_relay()
+        {
             let response = relay.call(&head, call.body.clone()).await;
             let ended = || BoxError::from("the leader closed the relay stream");
             return response.transpose().map(|response| response.ok_or_else(ended));

@@ -145,15 +145,14 @@ impl NodeRouter {
         };
         // A client that stops reading would use up the flow-control window of a shared connection.
         let is_shared = request.uri().path() != FORWARD_PORT_PATH;
-        let cached = self
-            .connections
-            .lock()
-            .get_mut(&node)
-            .filter(|_| is_shared)
-            .map(|cached| {
+        let cached = if is_shared {
+            self.connections.lock().get_mut(&node).map(|cached| {
                 cached.last_used = Instant::now();
                 cached.channel.clone()
-            });
+            })
+        } else {
+            None
+        };
         let failure = Arc::default();
         let open = async {
             let channel = SharedChannel::new(connect(&self.broker, &node, Arc::clone(&failure)).await?);

@@ -240,9 +240,11 @@ fn wrong_token() -> Status {
 /// Rejects a manager's address that lacks a port. A machine that cannot listen sends only its host and can
 /// only be a worker.
 fn require_port(address: &str) -> Result<(), Status> {
-    let port = address
-        .rsplit_once(':')
-        .filter(|_| address.parse::<IpAddr>().is_err());
+    let port = if address.parse::<IpAddr>().is_ok() {
+        None
+    } else {
+        address.rsplit_once(':')
+    };
     if address.is_empty() || port.is_some_and(|(_, port)| port.parse::<u16>().is_ok()) {
         return Ok(());
     }

@@ -129,9 +129,11 @@ impl Payloads for PayloadsService {
             payload: payload.id.clone(),
             number: payload.version,
         };
-        let version = view
-            .payload_version(&newest)
-            .filter(|_| kind == PayloadKind::Config);
+        let version = if kind == PayloadKind::Config {
+            view.payload_version(&newest)
+        } else {
+            None
+        };
         Ok(Response::new(v1::GetPayloadResponse {
             payload: Some(summary(&view, payload)),
             content: version.map(|version| version.content.bytes().to_vec()),

@@ -40,8 +40,10 @@ impl Usage for UsageService {
         let request = request.into_inner();
         let mut calls = FuturesUnordered::new();
         let (mut by_node, host) = (started_tasks(&view, &request.service)?, request.hosts);
-        for node in view.nodes().filter(|_| host) {
-            by_node.entry(&node.id).or_default();
+        if host {
+            for node in view.nodes() {
+                by_node.entry(&node.id).or_default();
+            }
         }
         for (node, tasks) in by_node {
             let Some(node) = view.node(node) else { continue };

@@ -337,7 +337,8 @@ impl Volumes for VolumesService {
             request_id,
         } = request.into_inner();
         let (view, mut response) = (self.handle.view(), v1::StartedOperations::default());
-        let Some(node) = from.as_deref().filter(|_| names.is_empty()) else {
+        let node_to_empty = if names.is_empty() { from.as_deref() } else { None };
+        let Some(node) = node_to_empty else {
             let mut names = names.into_iter().collect();
             self.move_mirrors(&mut names, to.as_ref(), &mut response).await?;
             if response.mirrors.is_empty() || !names.is_empty() {

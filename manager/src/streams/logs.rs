@@ -164,7 +164,9 @@ struct LogReader {
 
 impl LogReader {
     fn add_task(&mut self, view: &StoreView, task: Arc<Task>) {
-        if let Some(node) = task.node.clone().filter(|_| self.added.insert(task.id.clone())) {
+        if let Some(node) = task.node.clone()
+            && self.added.insert(task.id.clone())
+        {
             let head = batch_header(view, &task, self.options.details);
             self.add_log(
                 view,
@@ -292,7 +294,11 @@ fn task_with_logs(event: &Event, service: &ServiceId) -> Option<Arc<Task>> {
 
 /// Returns the fields that accompany every batch of the task's lines.
 fn batch_header(view: &StoreView, task: &Task, with_details: bool) -> TaskLines {
-    let revision = view.revision(&task.revision_key()).filter(|_| with_details);
+    let revision = if with_details {
+        view.revision(&task.revision_key())
+    } else {
+        None
+    };
     let node = task.node.as_ref().and_then(|id| view.node(id));
     TaskLines {
         task: task.id.to_string(),

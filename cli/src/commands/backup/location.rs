@@ -65,9 +65,8 @@ impl LocationArgs {
         bucket.virtual_host = self.virtual_host.unwrap_or(bucket.virtual_host);
         if let Some(path) = &self.keys_file {
             let text = read_small(path)?;
-            if let Some(endpoint) = values(&text, "ENDPOINT_URL")
-                .first()
-                .filter(|_| bucket.endpoint.is_empty())
+            if let Some(endpoint) = values(&text, "ENDPOINT_URL").first()
+                && bucket.endpoint.is_empty()
             {
                 endpoint.trim_end_matches('/').clone_into(&mut bucket.endpoint);
             }

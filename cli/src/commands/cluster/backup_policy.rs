@@ -43,7 +43,7 @@ impl BackupPolicyArgs {
             && self.backup_cron.is_none()
             && self.backup_keep.is_none()
         {
-            return Ok(current.filter(|_| !self.no_backup));
+            return Ok(if self.no_backup { None } else { current });
         }
         let mut policy = match (current, &self.backup_to) {
             (Some(current), _) => current.try_into()?,

@@ -226,9 +226,10 @@ impl Server {
     }
 
     fn result(&self, output: &Output) -> Result<String> {
-        text_of(output)
-            .filter(|_| output.status.success())
-            .ok_or_else(|| self.destination.error(output))
+        match text_of(output) {
+            Some(text) if output.status.success() => Ok(text),
+            _ => Err(self.destination.error(output)),
+        }
     }
 
     async fn output(
@@ -261,7 +262,9 @@ impl Server {
         // sudo-rs swallows whatever arrives together with the password.
         let has_started = input.is_some() && read_greeting(&mut stdout, &mut text).await?;
         let send = async move {
-            if let Some(mut input) = input.filter(|_| has_started) {
+            if let Some(mut input) = input
+                && has_started
+            {
                 drop(tokio::io::copy(&mut input, &mut stdin).await);
             }
             drop(stdin);

@@ -239,10 +239,8 @@ impl<'a> Cluster<'a> {
 
     async fn check_ready(&self, server: &Server) -> Result<()> {
         let node = self.node(server).context("it is no member")?;
-        if let Some(key) = self
-            .unlock_key
-            .as_ref()
-            .filter(|_| !node.manager_status.is_empty())
+        if let Some(key) = &self.unlock_key
+            && !node.manager_status.is_empty()
         {
             // This fails if the manager is unlocked already. One that stays locked is not ready.
             drop(server.feed("shoal cluster unlock", &[], key.as_bytes()).await);

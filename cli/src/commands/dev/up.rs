@@ -86,11 +86,12 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Starts the user's rootless cluster in the background, unless a local cluster is running or belongs to root.
 pub(crate) async fn start_if_stopped(client: &Client) -> Result<()> {
-    let Some(DevDirs { state_dir, run_dir }) =
-        local::stopped_cluster().await.filter(|_| find_shoald().is_ok())
-    else {
+    let Some(DevDirs { state_dir, run_dir }) = local::stopped_cluster().await else {
         return Ok(());
     };
+    if find_shoald().is_err() {
+        return Ok(());
+    }
     note("Starting the local cluster; `shoal dev down` stops it.");
     let daemon = DaemonArgs {
         folders: DirArgs {

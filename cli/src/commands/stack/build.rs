@@ -226,7 +226,9 @@ pub(super) async fn keep_confined_builds(
             .name
             .strip_prefix(&format!("{}_", stack.name))
             .and_then(|it| unbuilt.get(it));
-        if let Some(name) = name.filter(|_| built_stack(&running.task.container.image).is_some()) {
+        if let Some(name) = name
+            && built_stack(&running.task.container.image).is_some()
+        {
             replace_image(stack, name, &running.task.container.image);
         }
     }

@@ -152,10 +152,8 @@ pub(super) async fn load(
             .any(|key| key.to_ascii_lowercase().starts_with("traefik.http.routers."))
     };
     let mut remembers = files.options.traefik_labels;
-    if let Some(spec) = loaded
-        .stack
-        .as_ref()
-        .filter(|_| args.compose.traefik_labels.is_none())
+    if let Some(spec) = &loaded.stack
+        && args.compose.traefik_labels.is_none()
         && spec.services.values().any(has_router)
         && list_services(&connection, String::new())
             .await?
@@ -263,10 +261,11 @@ pub(super) async fn apply(
 
 /// Returns the request of a dry run.
 fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeployStackRequest {
-    let project_paths = loaded
-        .project_binds
-        .iter()
-        .filter(|_| args.plan && !args.host_paths);
+    let project_paths = if args.plan && !args.host_paths {
+        loaded.project_binds.iter().cloned().collect()
+    } else {
+        Vec::new()
+    };
     v1::DeployStackRequest {
         default_backups: args.default_backups,
         known_format: shoal_core::store::ENTRY_VERSION,
@@ -275,7 +274,7 @@ fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeploySta
         plan: true,
         no_resolve_image: args.resolve_image == "never",
         resolve_changed_images: args.resolve_image == "changed",
-        project_paths: project_paths.cloned().collect(),
+        project_paths,
         skipped_services: args.project.skipped.iter().cloned().collect(),
         ignore_dependencies: args.project.ignores_dependencies,
         start_ended: args.project.starts_ended,
@@ -405,19 +404,22 @@ async fn review_target(
     let matters =
         loaded.implicit_override.is_some() || !loaded.project_binds.is_empty() || !unsent.is_empty();
     let is_remote = matters && project::is_remote(connection, &loaded.project_dir).await;
-    if let Some(file) = loaded.implicit_override.as_ref().filter(|_| is_remote) {
+    if !is_remote {
+        return Ok(false);
+    }
+    if let Some(file) = &loaded.implicit_override {
         omissions.push(format!(
             "{file} is applied to a remote cluster, although such files are usually for development; name the files with -c \
              or COMPOSE_FILE to leave it out or to confirm it"
         ));
     }
-    for path in unsent.iter().filter(|_| is_remote) {
+    for path in &unsent {
         omissions.push(format!(
             "{path} is a path on the nodes, so this machine's files there are not deployed; write it as a relative path to send \
              them, or confirm it with --host-paths"
         ));
     }
-    Ok(is_remote)
+    Ok(true)
 }
 
 /// Prints the changes of a deploy and, unless it is a plan, waits for its services. `earlier` has the seeds from before.

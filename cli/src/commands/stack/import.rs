@@ -94,11 +94,11 @@ pub(crate) async fn run(client: &Client, args: ImportArgs) -> Result<()> {
         }
         Some(_) if !services.is_empty() => {
             note_line(&format!("{name} is imported already."));
-            let ids = services
-                .iter()
-                .filter(|_| !args.plan)
-                .map(|it| it.service.id.to_string())
-                .collect();
+            let ids = if args.plan {
+                Vec::new()
+            } else {
+                services.iter().map(|it| it.service.id.to_string()).collect()
+            };
             return DeployArgs::new(ComposeArgs::default())
                 .wait
                 .wait(&connection, ids)

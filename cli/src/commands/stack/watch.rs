@@ -138,7 +138,12 @@ impl ActiveRule {
             "service {} has no `build`, so it cannot be rebuilt: use `action: restart` or `sync+restart`",
             rule.service
         );
-        let files = WatchedFiles::new(rule, build.filter(|_| rule.action != WatchAction::Restart))?;
+        let build = if rule.action == WatchAction::Restart {
+            None
+        } else {
+            build
+        };
+        let files = WatchedFiles::new(rule, build)?;
         Ok(Self {
             changed: if rule.initial_sync {
                 files.all()
@@ -157,7 +162,9 @@ impl ActiveRule {
     /// Copies the changed files and restarts the service, as far as the rule asks for that.
     async fn apply(&mut self, destination: &Destination, changes: BTreeSet<PathBuf>) -> Result<()> {
         let copies = self.rule.action != WatchAction::Restart;
-        self.changed.extend(changes.iter().filter(|_| copies).cloned());
+        if copies {
+            self.changed.extend(changes.iter().cloned());
+        }
         self.failed.retain(|_| changes.is_empty());
         for path in &changes {
             self.removals.remove(&self.target(path));
@@ -284,10 +291,10 @@ impl ActiveRule {
 
     fn target(&self, path: &Path) -> PathBuf {
         let (target, root) = (&self.rule.target, Path::new(&self.rule.path));
-        let base = root
-            .parent()
-            .filter(|_| path == root && target.ends_with('/'))
-            .unwrap_or(root);
+        let base = match root.parent() {
+            Some(parent) if path == root && target.ends_with('/') => parent,
+            _ => root,
+        };
         Path::new(target)
             .iter()
             .chain(path.iter().skip(base.iter().count()))

@@ -172,10 +172,8 @@ impl<'a> TableRow<'a> {
         match self {
             Self::Service(_) => usage.services.get(self.id()),
             Self::Node(_) => usage.nodes.get(self.id()),
-            Self::Task(task) => usage
-                .tasks
-                .get(self.id())
-                .filter(|_| !task.status.state.is_terminal()),
+            Self::Task(task) if task.status.state.is_terminal() => None,
+            Self::Task(_) => usage.tasks.get(self.id()),
         }
     }
 }

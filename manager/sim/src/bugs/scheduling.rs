@@ -71,10 +71,10 @@ fn stop_silent_task(view: &StoreView, task: &Task) -> Option<Task> {
 fn misplace(bug: PlantedBug, view: &StoreView, task: &Task) -> Option<Task> {
     let is_placed =
         task.status.state == TaskState::Assigned && view.task(&task.id).is_none_or(|old| old.node.is_none());
-    let (spec, mut next) = (
-        &view.service(&task.service).filter(|_| is_placed)?.spec,
-        task.clone(),
-    );
+    if !is_placed {
+        return None;
+    }
+    let (spec, mut next) = (&view.service(&task.service)?.spec, task.clone());
     if bug == PlantedBug::DataIgnored && volume_of(&spec.task).is_some() && task.sequence > 1 {
         let other = view
             .nodes()

@@ -58,8 +58,12 @@ pub(super) fn remove_request(view: &StoreView, rng: &mut Rng) -> Option<Request>
 
 /// Attaches a service to a random, possibly empty, subset of the networks.
 pub(super) fn join(spec: &mut ServiceSpec, view: &StoreView, rng: &mut Rng) {
-    let chosen = joinable(view).into_iter().filter(|_| rng.chance(400));
-    let chosen: Vec<String> = chosen.map(|network| network.spec.name.clone()).collect();
+    let mut chosen = Vec::new();
+    for network in joinable(view) {
+        if rng.chance(400) {
+            chosen.push(network.spec.name.clone());
+        }
+    }
     spec.task.networks = uses(&chosen);
     let use_host_network = chosen.is_empty() && spec.ports.is_empty() && rng.chance(200);
     spec.task.container.network = if use_host_network {

@@ -140,18 +140,14 @@ impl Project {
         if rng.chance(750) {
             return Request::DeployStack { spec, prune };
         }
-        let options = DeployOptions {
-            skipped: spec
-                .services
-                .keys()
-                .skip(1)
-                .filter(|_| rng.chance(300))
-                .cloned()
-                .collect(),
-            ignores_dependencies: rng.chance(300),
-            starts_ended: rng.chance(500),
-            ..DeployOptions::pruning(prune)
-        };
+        let mut options = DeployOptions::pruning(prune);
+        for name in spec.services.keys().skip(1) {
+            if rng.chance(300) {
+                options.skipped.insert(name.clone());
+            }
+        }
+        options.ignores_dependencies = rng.chance(300);
+        options.starts_ended = rng.chance(500);
         Request::DeployProject { spec, options }
     }
 }
@@ -175,7 +171,10 @@ fn relate(spec: &mut ServiceSpec, role: Role, (part, other): (u64, Role), rng: &
             .copied(),
         _ => None,
     };
-    if let Some(condition) = condition.filter(|_| rng.chance(400) && role != Role::ScheduledJob) {
+    if let Some(condition) = condition
+        && rng.chance(400)
+        && role != Role::ScheduledJob
+    {
         spec.depends_on.push(Dependency {
             service: name.clone(),
             condition,
@@ -310,7 +309,11 @@ fn routing(name: &str, role: Role, rng: &mut Rng) -> RoutingSpec {
     let route = parse_route(&format!("host={}.test,port=80,tls=off", name.replace('_', "-"))).ok();
     RoutingSpec {
         publish_from: Vec::new(),
-        routes: route.into_iter().filter(|_| role == Role::Site).collect(),
+        routes: if role == Role::Site {
+            route.into_iter().collect()
+        } else {
+            Vec::new()
+        },
         canary: (role == Role::Site && rng.chance(600)).then(|| CanarySpec {
             replicas: random_u32(rng, 1, 3),
             weight: rng.chance(700).then_some(1),

@@ -25,7 +25,10 @@ pub(super) fn urgent_request(view: &StoreView, ids: &mut IdGen, rng: &mut Rng) -
     }
     let mut groups = groups(view);
     groups.retain(|(node, _)| node.status.state == NodeState::Down);
-    let (node, names) = rng.pick(&groups).filter(|_| rng.chance(500))?;
+    let (node, names) = rng.pick(&groups)?;
+    if !rng.chance(500) {
+        return None;
+    }
     Some(start(restore(view, node, names)?, ids))
 }
 

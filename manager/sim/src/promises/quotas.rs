@@ -82,12 +82,10 @@ fn replicas(view: &StoreView, service: &Service) -> u64 {
         .update
         .as_ref()
         .is_some_and(|update| update.canary.is_some());
-    count
-        + spec
-            .routing
-            .canary
-            .filter(|_| has_canaries)
-            .map_or(0, |canary| u64::from(canary.replicas))
+    match spec.routing.canary {
+        Some(canary) if has_canaries => count + u64::from(canary.replicas),
+        _ => count,
+    }
 }
 
 fn memory(view: &StoreView, service: &Service) -> u64 {

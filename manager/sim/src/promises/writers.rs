@@ -11,7 +11,10 @@ use shoal_core::{
 
 /// Checks a process that the worker has just started. `view` is the state that the worker last received.
 pub(crate) fn check_start(view: &StoreView, worker: &Worker, process: &Process) -> Result<(), String> {
-    let Some((volume, _)) = process.volume.as_ref().filter(|_| !process.is_manual) else {
+    if process.is_manual {
+        return Ok(());
+    }
+    let Some((volume, _)) = &process.volume else {
         return Ok(());
     };
     let mut others = worker.processes().filter(|other| {

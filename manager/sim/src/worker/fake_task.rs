@@ -266,7 +266,11 @@ impl FakeTask {
                     .map(|id| format!("a task ({id}) still writes to its data"))
                     .collect(),
                 cause: None,
-                blocker: self.blocker.clone().filter(|_| code == WaitCode::OldTaskStopping),
+                blocker: if code == WaitCode::OldTaskStopping {
+                    self.blocker.clone()
+                } else {
+                    None
+                },
             }),
         }
     }

@@ -177,7 +177,10 @@ impl World {
     ) {
         self.membership.last_error = result.as_ref().err().cloned();
         let succeeded = self.membership.pending_token == Some(token) && result.is_ok();
-        let Some(step) = self.membership.change.filter(|_| succeeded) else {
+        if !succeeded {
+            return;
+        }
+        let Some(step) = self.membership.change else {
             return;
         };
         self.counters.fault(Fault::MembershipChanged);

@@ -206,7 +206,8 @@ impl World {
         let next = self.network.stream(&mut self.rng, self.now, link);
         let member = transfer.message.to;
         let breaks = !self.faults_stopped && self.rng.chance(BREAK_PERMILLE);
-        match next.filter(|_| self.is_up(to) && !breaks) {
+        let next = if self.is_up(to) && !breaks { next } else { None };
+        match next {
             Some(at) if transfer.chunks > 0 => {
                 transfer.chunks -= 1;
                 self.schedule_at(at + self.members[to].slow_by, Event::SnapshotChunk(transfer));

@@ -56,11 +56,10 @@ pub(super) fn from_unix(seconds: i64) -> WallTime {
 
 fn of_route(view: &StoreView, route: &HttpRoute) -> Option<HostCertificate> {
     let Some(name) = route.tls.secret() else {
-        return Some(
-            view.certificate(&route.host)
-                .filter(|_| route.uses_acme())?
-                .redacted(),
-        );
+        if !route.uses_acme() {
+            return None;
+        }
+        return Some(view.certificate(&route.host)?.redacted());
     };
     let mut certificate = HostCertificate::default();
     match inspect(decode(routes::secret(view, name)?.bytes()).ok()?, &route.host) {

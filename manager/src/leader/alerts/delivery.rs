@@ -120,7 +120,9 @@ async fn mail(mut url: Url, spec: &AlertSpec, message: &Message) -> Result<(), B
     let mail = mail.header(ContentType::TEXT_PLAIN).body(message.text())?;
     let (sender, recipients) = (mail.envelope().from(), mail.envelope().to());
     // The path is the name in EHLO. Many servers refuse a host name without a domain.
-    if let Some(sender) = sender.filter(|_| url.path().len() <= 1) {
+    if let Some(sender) = sender
+        && url.path().len() <= 1
+    {
         url.set_path(sender.domain());
     }
     let server = spawn_blocking(move || AsyncSmtpTransport::<Tokio1Executor>::from_url(url.as_str()))

@@ -130,11 +130,8 @@ impl AddressKeeper {
     ) -> impl Stream<Item = Offer> {
         let view = self.handle.view();
         let mut candidates = floating::candidates(&view, &it.state.spec);
-        if let Some(holder) = it
-            .state
-            .holder
-            .as_ref()
-            .filter(|_| !it.state.spec.hook.is_empty())
+        if let Some(holder) = &it.state.holder
+            && !it.state.spec.hook.is_empty()
         {
             // Take turns, so that each node's hook is tried.
             candidates.sort_by_key(|node| (node.id <= *holder, node.id.clone()));

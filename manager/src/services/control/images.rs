@@ -181,12 +181,16 @@ impl ImagePinner {
         for (name, service) in &mut stack.services {
             let container = &mut service.task.container;
             for (image, digest) in container.mounted_images_mut() {
-                if let Some(found) = found.get(image).filter(|_| needs_pin(digest.as_ref())) {
+                if let Some(found) = found.get(image)
+                    && needs_pin(digest.as_ref())
+                {
                     *digest = Some(found.digest.clone());
                 }
             }
             let main = found.get(&container.image);
-            if let Some(found) = main.filter(|_| needs_pin(container.image_digest.as_ref())) {
+            if let Some(found) = main
+                && needs_pin(container.image_digest.as_ref())
+            {
                 apply_pin(&mut service.task, found);
                 if let Some(stored) = view.service_by_name(&format!("{}_{name}", stack.name)) {
                     keep_platforms(&view, &mut service.task, &stored.spec.task);
@@ -211,10 +215,10 @@ impl ImagePinner {
         if let Some(node) = self.others.sources(nodes.own(), image, &[]).await.first() {
             return volumes_on_node(nodes, node, image).await;
         }
-        let (digest, login) = (
-            digest.filter(|_| may_query_registry)?,
-            login_for(&self.others.view(), None, reference),
-        );
+        if !may_query_registry {
+            return None;
+        }
+        let (digest, login) = (digest?, login_for(&self.others.view(), None, reference));
         let login = login.as_deref();
         self.local
             .registry_volumes(reference, digest, login)

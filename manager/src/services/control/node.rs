@@ -32,7 +32,9 @@ impl ControlService {
             Role::Worker => self.manager_raft_id(&reference)?,
             Role::Manager => None,
         };
-        if let Some(raft_id) = demoted.filter(|_| !message.force) {
+        if let Some(raft_id) = demoted
+            && !message.force
+        {
             self.check_quorum(raft_id).await?;
         }
         let request = Request::UpdateNode {
@@ -41,7 +43,9 @@ impl ControlService {
             spec,
         };
         self.propose(request, &message.request_id).await?;
-        if let Some(raft_id) = demoted.filter(|_| message.force) {
+        if let Some(raft_id) = demoted
+            && message.force
+        {
             self.membership.force(raft_id);
         }
         Ok(v1::UpdateNodeResponse {
@@ -58,7 +62,9 @@ impl ControlService {
         // Ignore a failed lookup: if this is a retry, the node may already be removed.
         let removed = self.manager_raft_id(&reference).unwrap_or_default();
         let force = message.force;
-        if let Some(raft_id) = removed.filter(|_| force) {
+        if let Some(raft_id) = removed
+            && force
+        {
             self.remove_member(raft_id).await?;
         }
         let view = self.handle.view();
@@ -114,8 +120,10 @@ impl ControlService {
     fn manager_raft_id(&self, reference: &str) -> Result<Option<u64>, Status> {
         let view = self.handle.view();
         let node = resolve::node(&view, reference).map_err(refusal_status)?;
-        let manager = node.manager.as_ref().filter(|_| node.spec.role == Role::Manager);
-        Ok(manager.map(|manager| manager.raft_id))
+        if node.spec.role != Role::Manager {
+            return Ok(None);
+        }
+        Ok(node.manager.as_ref().map(|manager| manager.raft_id))
     }
 
     async fn check_quorum(&self, raft_id: u64) -> Result<(), Status> {

@@ -250,13 +250,9 @@ impl ControlService {
             return Err(Status::unavailable("the cluster is still being initialized"));
         };
         let status = &cluster.status;
-        let token = |secret: &str| {
-            let token = JoinToken::new(&status.root_certificate, secret);
-            token
-                .ok()
-                .filter(|_| !omits_tokens)
-                .map(|token| token.to_string())
-                .unwrap_or_default()
+        let token = |secret: &str| match JoinToken::new(&status.root_certificate, secret) {
+            Ok(token) if !omits_tokens => token.to_string(),
+            _ => String::new(),
         };
         let (worker, manager) = (
             token(&status.join_tokens.worker),

@@ -82,9 +82,11 @@ pub(super) async fn admit(
     }
     check_identity(&view, node, &description.hostname, &description.address)
         .map_err(|reason| status(Details::new(ErrorCode::Conflict, reason)))?;
-    let local_history = handle
-        .history_at(held.index)
-        .filter(|_| held.epoch == local.epoch && hello.history != 0);
+    let local_history = if held.epoch == local.epoch && hello.history != 0 {
+        handle.history_at(held.index)
+    } else {
+        None
+    };
     let history_changed =
         local < seen || local_history.is_some_and(|local_history| local_history != hello.history);
     let resumes = hello.resume_version == TABLES_VERSION && local_history.is_some() && !history_changed;

@@ -63,8 +63,8 @@ pub(super) fn summaries(view: &StoreView) -> Vec<v1::VolumeSummary> {
                 .or_insert_with(removed);
             (row.replica, row.backup) = (*number, Some(replica.backup.clone().into()));
             row.backup_verdict = Some(verdict::of_backup(&replica.backup).into());
-            if let Some(data) = replica.data.as_ref().filter(|_| row.data.is_empty()) {
-                row.data = data.to_string();
+            if row.data.is_empty() {
+                row.data = replica.data.as_ref().map(ToString::to_string).unwrap_or_default();
             }
         }
     }

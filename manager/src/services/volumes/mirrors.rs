@@ -52,13 +52,16 @@ impl Mirrors for VolumesService {
         let is_sized = matches!(change, MirrorChange::Size(_));
         self.write_mirror(&name, change, probes, &request_id).await?;
         let view = self.handle.view();
-        let obstacle = mirror::of(&view, &name)
-            .filter(|_| is_sized)
-            .and_then(|it| status::failover_obstacle(&view, &name, it));
-        let ended = view
-            .cluster_volume(&name)
-            .and_then(|it| it.mirror.as_ref())
-            .filter(|_| is_deletion);
+        let obstacle = if is_sized {
+            mirror::of(&view, &name).and_then(|it| status::failover_obstacle(&view, &name, it))
+        } else {
+            None
+        };
+        let ended = if is_deletion {
+            view.cluster_volume(&name).and_then(|it| it.mirror.as_ref())
+        } else {
+            None
+        };
         let absent = ended
             .into_iter()
             .flat_map(|it| &it.retired)

@@ -49,7 +49,9 @@ impl LogReader {
                     "{reason}, so any lines of earlier tasks there are missing"
                 )),
             };
-            if let Some(message) = missing.filter(|_| !is_tail) {
+            if let Some(message) = missing
+                && !is_tail
+            {
                 self.notify(node.name(), message).await;
             }
             logs.extend(

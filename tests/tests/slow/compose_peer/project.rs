@@ -85,8 +85,10 @@ impl Project {
             has_named_volume: is_one_off || dice.roll(2) == 0,
             replicas: 1,
             has_health_check: !is_one_off && dice.roll(3) == 0,
-            restart: pick(dice, &[None, None, Some("always"), Some("unless-stopped")])
-                .filter(|_| !is_one_off),
+            restart: {
+                let policy = pick(dice, &[None, None, Some("always"), Some("unless-stopped")]);
+                if is_one_off { None } else { policy }
+            },
             is_in_profile: self.added > 1 && dice.roll(6) == 0,
             dependencies,
         });

@@ -62,7 +62,9 @@ fn figure(
     let (mut samples, mut peer) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         samples.push(ours()?);
-        if let Some(theirs) = theirs.as_ref().filter(|_| round < SWARM_ROUNDS) {
+        if let Some(theirs) = &theirs
+            && round < SWARM_ROUNDS
+        {
             peer.push(theirs()?);
         }
     }

@@ -179,9 +179,9 @@ impl Package {
     pub(crate) async fn stage(&self, servers: &[&Server]) -> Result<semver::Version> {
         all_of(servers.iter().map(|server| self.check(server)))?;
         let can_unpack = !servers.iter().any(|server| server.lacks("gzip"));
-        let (kind, bytes) = match self.compressed.as_ref().filter(|_| can_unpack) {
-            Some(compressed) => ("tar.gz", compressed),
-            None => (if self.is_deb { "deb" } else { "tar" }, &self.plain),
+        let (kind, bytes) = match &self.compressed {
+            Some(compressed) if can_unpack => ("tar.gz", compressed),
+            _ => (if self.is_deb { "deb" } else { "tar" }, &self.plain),
         };
         note_line(&format!("Uploading {} MiB to each server", bytes.len() >> 20));
         let checksum: String = Sha256::digest(bytes)

@@ -53,7 +53,9 @@ pub(super) fn run(client: &Client, project: &ProjectArgs, args: &ConfigArgs) -> 
     files.activate(&Vec::from_iter(args.names.iter().map(String::as_str)));
     files.options.skip_interpolation = args.no_interpolate;
     let mut loaded = files.load()?;
-    if let Some(spec) = loaded.stack.as_ref().filter(|_| !args.names.is_empty()) {
+    if let Some(spec) = &loaded.stack
+        && !args.names.is_empty()
+    {
         files.options.printed_services = select(spec, &args.names, true)?;
         loaded = files.load()?;
     }
@@ -99,7 +101,9 @@ fn render(loaded: &Loaded, args: &ConfigArgs) -> Result<String> {
         return Ok(loaded.merged.clone());
     }
     tree["name"] = json!(loaded.name);
-    if let Some(services) = tree["services"].as_object_mut().filter(|_| !args.no_interpolate) {
+    if let Some(services) = tree["services"].as_object_mut()
+        && !args.no_interpolate
+    {
         services.retain(|name, _| selected.contains(name));
         services
             .iter_mut()

@@ -184,17 +184,14 @@ impl Container<'_> {
 
     /// Returns Docker's word for the result of the health check, or an empty string if that is unknown or has none.
     pub(super) fn health(&self) -> &'static str {
-        match self
-            .task
-            .status
-            .reason
-            .filter(|_| self.task.status.state == TaskState::Running)
-        {
+        let is_running = self.task.status.state == TaskState::Running;
+        let reason = if is_running { self.task.status.reason } else { None };
+        match reason {
             Some(TaskReason::CheckPassing) => "healthy",
             Some(TaskReason::CheckFailing) => "unhealthy",
             Some(TaskReason::CheckPending) => "starting",
             _ if self.task.awaits_health() => "starting",
-            None if self.task.status.state == TaskState::Running && self.has_check() => "healthy",
+            None if is_running && self.has_check() => "healthy",
             _ => "",
         }
     }

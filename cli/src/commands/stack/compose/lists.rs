@@ -273,14 +273,11 @@ fn container_row(destination: &Destination, container: &Container<'_>, no_trunc:
         .chain(&spec.container.args)
         .flatten();
     let command = ellipsis(&Vec::from_iter(words.cloned()).join(" "), COMMAND_WIDTH, no_trunc);
-    let ports = Vec::from_iter(
-        container
-            .service
-            .endpoint
-            .ports
-            .iter()
-            .filter(|_| is_active(container)),
-    );
+    let ports: &[PublishedPort] = if is_active(container) {
+        &container.service.endpoint.ports
+    } else {
+        &[]
+    };
     let address = |port: &PublishedPort| {
         port.host_ip
             .map_or("0.0.0.0".to_owned(), |address| address.to_string())

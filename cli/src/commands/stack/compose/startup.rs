@@ -50,12 +50,12 @@ pub(in crate::commands::stack) async fn wait(
         blocked_since = blocked
             .as_ref()
             .map(|_| blocked_since.unwrap_or_else(Instant::now));
-        match blocked
-            .filter(|_| blocked_since.is_some_and(|since: Instant| since.elapsed() > BLOCKED_TIMEOUT))
+        if let Some(reason) = blocked
+            && blocked_since.is_some_and(|since: Instant| since.elapsed() > BLOCKED_TIMEOUT)
         {
-            Some(reason) => bail!("{reason}"),
-            None => Ok(None),
+            bail!("{reason}");
         }
+        Ok(None)
     };
     let result = watch_until(&destination.connection, services, examine).await;
     result.map_err(|error| {

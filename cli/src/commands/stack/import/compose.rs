@@ -104,12 +104,13 @@ fn label<'a>(container: &'a Container<'_>, key: &str) -> &'a str {
 
 async fn add<'a>(import: &mut Import<'a>, container: Container<'a>) -> Result<()> {
     let name = label(&container, "service").to_owned();
-    let Some(spec) = import
-        .spec
-        .services
-        .get_mut(&name)
-        .filter(|_| label(&container, "oneoff") != "True")
-    else {
+    let is_one_off = label(&container, "oneoff") == "True";
+    let spec = if is_one_off {
+        None
+    } else {
+        import.spec.services.get_mut(&name)
+    };
+    let Some(spec) = spec else {
         ensure!(
             !container.is_running(),
             "the container {} is no replica of a service in the files: stop it first",

@@ -35,7 +35,9 @@ impl Engine {
         connection: &Connection,
         mut named: Vec<Destination>,
     ) -> Result<Vec<Self>> {
-        if let Some(context) = client.host.selected_context().filter(|_| named.is_empty()) {
+        if let Some(context) = client.host.selected_context()
+            && named.is_empty()
+        {
             named = Learned::Servers
                 .read(&context)
                 .iter()

@@ -143,7 +143,9 @@ async fn containers<'a>(home: &Engine, engines: &'a [Engine], service: &Value) -
             format!("it runs on {host}: name all of Docker's machines after the stack, such as root@a root@b")
         })?);
     }
-    if let Some(last) = tasks.last().filter(|_| live.is_empty()) {
+    if let Some(last) = tasks.last()
+        && live.is_empty()
+    {
         found.extend(container(engines, last).await?);
     }
     ensure!(

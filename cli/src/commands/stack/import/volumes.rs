@@ -160,8 +160,8 @@ fn add<'a>(
     copy: VolumeCopy<'a>,
 ) -> Result<()> {
     let (plugin, options) = (text(&copy.source["Driver"]), &copy.source["Options"]);
-    if let Some(MountSource::Volume { driver, .. }) =
-        mount.filter(|_| plugin != "local" || keys(options).next().is_some())
+    if let Some(MountSource::Volume { driver, .. }) = mount
+        && (plugin != "local" || keys(options).next().is_some())
     {
         if plugin == "local" { "" } else { plugin }.clone_into(&mut driver.name);
         driver.options = serde_json::from_value::<Option<_>>(options.clone())?.unwrap_or_default();

@@ -176,10 +176,10 @@ impl Project {
 
     /// Returns the name that a data file has in its volume.
     pub(super) fn data_file_name<'a>(&self, path: &'a str) -> Option<&'a str> {
-        Path::new(path)
-            .file_name()?
-            .to_str()
-            .filter(|_| self.data_files.contains(path))
+        if !self.data_files.contains(path) {
+            return None;
+        }
+        Path::new(path).file_name()?.to_str()
     }
 
     fn dir_volume_name(&self, stack: &str, dir: &str) -> String {
@@ -253,20 +253,21 @@ impl Decider<'_> {
                 let volume = self
                     .existing_volume(path)
                     .map(|root| self.project.volume_name(self.stack, root));
-                return match volume.filter(|_| source.kind != PathKind::File || is_data_file) {
-                    Some(name) => host(&format!(
+                return match volume {
+                    Some(name) if source.kind != PathKind::File || is_data_file => host(&format!(
                         "--host-paths; warning: its data is in volume {name}, which is not mounted"
                     )),
-                    None => host("--host-paths"),
+                    _ => host("--host-paths"),
                 };
             }
             Policy::Auto | Policy::Ship => {}
         }
         let may_be_data = is_data_file || matches!(source.kind, PathKind::Dir | PathKind::Missing);
-        let parent = self.data_above(path).filter(|_| may_be_data);
+        let parent = if may_be_data { self.data_above(path) } else { None };
         let is_data = parent.is_some() || self.is_written(path, source.kind);
         let existing = self.running_path(path, is_data);
-        if let Some(existing) = existing.filter(|_| is_data || self.policy == Policy::Auto)
+        if let Some(existing) = existing
+            && (is_data || self.policy == Policy::Auto)
             && !(self.cluster.is_one_machine() && existing == path)
         {
             let path = existing.to_owned();
@@ -275,9 +276,9 @@ impl Decider<'_> {
         // A directory that already has a volume keeps it even if no service writes to it any more, unless the
         // user passes `--ship-files`.
         let was_data = may_be_data && self.policy == Policy::Auto && !self.runs_shipped(path);
-        if let Some(root) = self
-            .existing_volume(path)
-            .filter(|_| (is_data || was_data) && existing.is_none())
+        if let Some(root) = self.existing_volume(path)
+            && (is_data || was_data)
+            && existing.is_none()
         {
             return BindPlan::Volume {
                 root: root.to_owned(),
@@ -385,10 +386,12 @@ impl Decider<'_> {
         if let Some((same, _)) = running.find(|(other, _)| *other == path) {
             return Some(same);
         }
+        if !is_data {
+            return None;
+        }
         let relative = self.project.relative(path);
         let suffix = relative.trim_start_matches("../").trim_start_matches("./");
-        let mut uses = self.uses_of(path).iter().filter(|_| is_data);
-        uses.find_map(|(service, _, mount)| {
+        self.uses_of(path).iter().find_map(|(service, _, mount)| {
             let mounts = &self.cluster.running.get(*service)?.mounts;
             match &mounts.iter().find(|old| old.target == mount.target)?.source {
                 // Ignore an old path inside this checkout: it differs because the Compose file was edited.

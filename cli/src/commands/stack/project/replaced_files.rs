@@ -60,7 +60,10 @@ impl Candidates<'_> {
                 return Some(FindingCode::StartsEmpty.about(shown, message));
             };
             let is_data = (times.is_dir || project.data_files.contains(path)) && writable_mounts(container).any(|(data, _)| data == path);
-            times.change_since(task).filter(|_| is_data)?;
+            if !is_data {
+                return None;
+            }
+            times.change_since(task)?;
             let message = format!(
                 "{shown} was replaced, so {name} loses what it has written there, or waits for that data; put the original back, \
                  or bind it with :ro if it holds only code"
@@ -77,9 +80,9 @@ impl Candidates<'_> {
         task: &Task,
     ) -> Option<(&'a String, &'static str)> {
         let node = task.node.as_ref()?;
-        let mut binds = host_paths::binds(container).filter(|_| Some(node) == self.local_node);
-        if let Some(found) =
-            binds.find_map(|(path, _)| Some((path, self.files.get(path)?.as_ref()?.change_since(task)?)))
+        if Some(node) == self.local_node
+            && let Some(found) = host_paths::binds(container)
+                .find_map(|(path, _)| Some((path, self.files.get(path)?.as_ref()?.change_since(task)?)))
         {
             return Some(found);
         }

@@ -59,7 +59,9 @@ impl Scanner<'_> {
             .filter(|(_, plan)| is_seed && matches!(plan, BindPlan::Volume { .. }));
         let parts: Vec<&str> = parts.map(|(part, _)| relative_to(part, path)).collect();
         let mut tree = Tree::scan(path, (&excluded, &parts), &mut self.budget).with_context(failed)?;
-        if let Some(name) = self.project.data_file_name(path).filter(|_| is_seed) {
+        if let Some(name) = self.project.data_file_name(path)
+            && is_seed
+        {
             tree = tree.in_directory(name);
         }
         let (fingerprint, tree) = spawn_blocking(move || (tree.fingerprint(), tree)).await?;
@@ -133,7 +135,9 @@ impl<'a> Shipper<'a> {
             let image = self.ensure_image(upload.tree, upload.fingerprint.tag).await;
             let mut image =
                 image.with_context(|| format!("cannot ship {}", project.relative(&upload.path)))?;
-            image.bytes = image.bytes.filter(|_| upload.replaces_on.is_none());
+            if upload.replaces_on.is_some() {
+                image.bytes = None;
+            }
             image.replaces_on = upload.replaces_on.unwrap_or_default();
             images.insert(upload.path, image);
         }

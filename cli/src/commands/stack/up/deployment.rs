@@ -93,7 +93,10 @@ impl Deployment {
                 let service = &self.spec.services[name];
                 let is_given = options.scale.iter().any(|scale| scale.reference == *name);
                 let follows_file = destination.is_dev && is_scalable(service);
-                let replicas = service.mode.replicas().filter(|_| is_given || follows_file)?;
+                if !is_given && !follows_file {
+                    return None;
+                }
+                let replicas = service.mode.replicas()?;
                 let reference = name.clone();
                 Some(v1::Scale { reference, replicas })
             }));
@@ -107,13 +110,12 @@ impl Deployment {
             .services
             .keys()
             .filter(|name| !self.selected.contains(*name));
+        self.args.project.skipped = others.cloned().collect();
         // Compose does not count the services of inactive profiles as orphans.
-        let inactive = self
-            .loaded
-            .inactive_services
-            .iter()
-            .filter(|_| options.conventions == Conventions::Compose);
-        self.args.project.skipped = others.chain(inactive).cloned().collect();
+        if options.conventions == Conventions::Compose {
+            let inactive = self.loaded.inactive_services.iter();
+            self.args.project.skipped.extend(inactive.cloned());
+        }
         self.choose_images(destination, options).await?;
         deploy::apply(destination.connection.clone(), self.args, self.loaded, self.spec).await
     }

@@ -66,15 +66,11 @@ pub(in crate::commands::stack) fn keep_builds(services: &BTreeSet<String>, loade
     let (mut needed, mut queue) = (BTreeSet::new(), Vec::from_iter(services));
     while let Some(name) = queue.pop() {
         let is_new = needed.insert(name.clone());
-        for (_, context) in loaded
-            .builds
-            .get(name)
-            .filter(|_| is_new)
-            .into_iter()
-            .flat_map(|build| &build.contexts)
-        {
-            if let BuildContext::Service(other) = context {
-                queue.push(other);
+        if is_new && let Some(build) = loaded.builds.get(name) {
+            for (_, context) in &build.contexts {
+                if let BuildContext::Service(other) = context {
+                    queue.push(other);
+                }
             }
         }
     }
@@ -108,11 +104,11 @@ impl Wanted<'_> {
         {
             let image = &service.task.container.image;
             let policy = loaded.pull_policies.get(name).copied().unwrap_or_default();
-            let build = loaded
-                .builds
-                .values()
-                .find(|build| build.image == *image)
-                .filter(|_| !options.no_build);
+            let build = if options.no_build {
+                None
+            } else {
+                loaded.builds.values().find(|build| build.image == *image)
+            };
             if build.is_some() && (builds_all || policy == PullPolicy::Build) {
                 continue;
             }

@@ -170,7 +170,9 @@ impl Operator<'_> {
                 self.model.check_migrated(page)?;
             }
         }
-        if let Some(writer) = self.writers.get(service.name).filter(|_| service.replicas > 0) {
+        if let Some(writer) = self.writers.get(service.name)
+            && service.replicas > 0
+        {
             ensure!(writer.ledger().has_write_since(since), "no write is acknowledged");
         }
         self.expect_tasks(service)

@@ -65,7 +65,11 @@ impl Model {
     pub(super) fn deploy(&mut self, project: &Project, revision: u64, has_succeeded: bool) -> Result<()> {
         if self.apply(project, revision, has_succeeded)? && project.migration > self.newest_migration {
             self.newest_migration = project.migration;
-            self.due_migration = project.migration.filter(|_| project.broken != Some("migrate"));
+            self.due_migration = if project.broken == Some("migrate") {
+                None
+            } else {
+                project.migration
+            };
         }
         Ok(())
     }

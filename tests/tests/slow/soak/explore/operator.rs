@@ -282,7 +282,7 @@ impl<'a> Operator<'a> {
     fn roll_back(&mut self, role: Role, index: usize) -> Result<Outcome> {
         let earlier = self.history()?.into_iter().skip(1);
         let good: Vec<_> = earlier.filter(|row| row.1 != "failed").map(|row| row.0).collect();
-        let chosen = good.get(index).filter(|_| index > 0);
+        let chosen = if index > 0 { good.get(index) } else { None };
         let flag = chosen.map(|number| format!("--to {number}")).unwrap_or_default();
         let target = chosen.or(good.first()).copied();
         let project = target.and_then(|number| self.model.revisions.get(&number));

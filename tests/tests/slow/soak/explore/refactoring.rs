@@ -247,18 +247,15 @@ impl Refactorer<'_> {
         let outcome = self
             .testbed
             .run(Role::Admin, "stack deploy -c /srv/archive/compose.yaml")?;
-        for (index, volume) in self
-            .deployed
-            .volumes()
-            .take(count)
-            .filter(|_| outcome.has_succeeded)
-        {
-            let found = self.exec("archive_reader", &format!("cat /{index}/records || true"))?;
-            ensure!(
-                found == self.records[index],
-                "the reader finds {found:?} in {volume}"
-            );
-            self.must(&format!("volume backup {volume}"))?;
+        if outcome.has_succeeded {
+            for (index, volume) in self.deployed.volumes().take(count) {
+                let found = self.exec("archive_reader", &format!("cat /{index}/records || true"))?;
+                ensure!(
+                    found == self.records[index],
+                    "the reader finds {found:?} in {volume}"
+                );
+                self.must(&format!("volume backup {volume}"))?;
+            }
         }
         self.must("stack rm --detach=false archive")?;
         self.check(false)
@@ -290,7 +287,10 @@ impl Refactorer<'_> {
             *expected = found + &record;
         }
         let known = std::mem::take(&mut self.backups);
-        for (_, volume) in self.deployed.volumes().filter(|_| self.deployed.keeps_backups) {
+        if !self.deployed.keeps_backups {
+            return Ok(());
+        }
+        for (_, volume) in self.deployed.volumes() {
             let listed = self
                 .testbed
                 .run(Role::Admin, &format!("backup ls -q {volume}"))?
