@@ -248,7 +248,10 @@ impl StreamState {
     /// Waits for more output and returns whether to read again. No wakeup is lost: the watch queues writes
     /// made since the last read.
     async fn wait(&mut self) -> bool {
-        let Some(watch) = self.watch.as_mut().filter(|_| !self.last_pass) else {
+        if self.last_pass {
+            return false;
+        }
+        let Some(watch) = self.watch.as_mut() else {
             return false;
         };
         tokio::select! {

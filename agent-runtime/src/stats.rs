@@ -152,9 +152,11 @@ impl CgroupDirs<'_> {
             .find(|(controllers, _)| controllers.iter().any(|known| known == controller));
         // With v2, fall back to the only hierarchy: `cpu.stat` exists even if the controller is disabled.
         let first = || {
-            self.directories()
-                .next()
-                .filter(|_| self.layout.version == CgroupVersion::V2)
+            if self.layout.version == CgroupVersion::V2 {
+                self.directories().next()
+            } else {
+                None
+            }
         };
         let Some((_, directory)) = matching.or_else(first) else {
             return Ok(None);

@@ -79,9 +79,11 @@ impl BootstrapService {
             listen: addresses.listen,
             // Pass on only an address from the request itself. The daemon's `advertise` setting was already
             // applied at startup.
-            advertise: addresses
-                .advertise
-                .filter(|_| !request.advertise_address.is_empty()),
+            advertise: if request.advertise_address.is_empty() {
+                None
+            } else {
+                addresses.advertise
+            },
             data_path: addresses.data_path,
             replace: false,
         };

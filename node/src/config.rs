@@ -217,15 +217,14 @@ impl NodeConfig {
                 .run_dir
                 .or(file.run_dir)
                 .unwrap_or_else(|| Path::new("/run").join(suffix)),
-            listen: args
-                .listen
-                .filter(|_| !(dev && args.ambient.listen))
-                .or(file.listen)
-                .unwrap_or(default_listen(dev)),
-            advertise: args
-                .advertise
-                .filter(|_| !(dev && args.ambient.advertise))
-                .or(file.advertise),
+            listen: match args.listen {
+                Some(listen) if !(dev && args.ambient.listen) => listen,
+                _ => file.listen.unwrap_or(default_listen(dev)),
+            },
+            advertise: match args.advertise {
+                Some(advertise) if !(dev && args.ambient.advertise) => Some(advertise),
+                _ => file.advertise,
+            },
             metrics_address: args.metrics_address.or(file.metrics_address),
             registries,
             log_level: args

@@ -151,10 +151,11 @@ fn bind_docker_sockets(
     if let Err(error) = docker_api::kill_unused(&tag, &served) {
         tracing::error!(%error, "cannot stop a shoal-docker from an earlier run");
     }
-    let Some(program) = config.programs.docker.clone().filter(|_| !served.is_empty()) else {
-        if !served.is_empty() {
-            tracing::warn!("shoal-docker is not installed: the Docker API is unavailable");
-        }
+    if served.is_empty() {
+        return Vec::new();
+    }
+    let Some(program) = config.programs.docker.clone() else {
+        tracing::warn!("shoal-docker is not installed: the Docker API is unavailable");
         return Vec::new();
     };
     let listening = |listen| {

@@ -107,7 +107,7 @@ impl Interfaces {
     /// no port.
     fn split<'a>(&self, text: &'a str) -> (&'a str, Option<u16>) {
         let is_whole = self.0.contains_key(text) || text.parse::<IpAddr>().is_ok();
-        let parts = text.rsplit_once(':').filter(|_| !is_whole);
+        let parts = if is_whole { None } else { text.rsplit_once(':') };
         let parts = parts.and_then(|(host, port)| Some((host, Some(port.parse().ok()?))));
         let (host, port) = parts.unwrap_or((text, None));
         (host.trim_matches(['[', ']']), port)

@@ -74,7 +74,11 @@ impl ManagerLink {
         let address = self.session_address().await?;
         let path = request.uri().path();
         let is_shared = !BULK_SERVICES.iter().any(|service| path.starts_with(service));
-        let cached = self.cached(&address).await.filter(|_| is_shared);
+        let cached = if is_shared {
+            self.cached(&address).await
+        } else {
+            None
+        };
         let open = async { self.connect(&address, is_shared).await.map(SharedChannel::new) };
         let response = SharedChannel::send(cached, open, request).await;
         let response = response.map_err(|(SendError::Connect(reason) | SendError::Broken(reason))| reason)?;

@@ -328,8 +328,12 @@ impl Roles {
     pub(crate) async fn init(self: &Arc<Self>, spec: InitSpec) -> Result<CreatedCluster, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
         let autolock = spec.cluster.autolock;
-        let implicit = running.as_ref().and_then(RunningRoles::implicit_cluster);
-        let (identity, pools, listener) = match implicit.filter(|_| !spec.cluster.is_implicit) {
+        let implicit = if spec.cluster.is_implicit {
+            None
+        } else {
+            running.as_ref().and_then(RunningRoles::implicit_cluster)
+        };
+        let (identity, pools, listener) = match implicit {
             Some(view) => match running.as_ref() {
                 Some(member) if implicit::can_convert(&view, &spec) => {
                     return self.convert(member, spec).await;

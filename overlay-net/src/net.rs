@@ -111,8 +111,10 @@ impl Net {
             path: config.run_dir.clone(),
             source,
         })?;
-        let mesh = config.mesh().filter(|_| !wireguard::kernel_has_wireguard());
-        let mesh = mesh.map(|end| end.socket);
+        let mesh = match config.mesh() {
+            Some(end) if !wireguard::kernel_has_wireguard() => Some(end.socket),
+            _ => None,
+        };
         let process = Process::new(config.process_config(), config.devices.clone(), mesh);
         let (router, tables) = (config.router(), Arc::clone(&desired.tables));
         let start = async |desired| start(config, desired).await;

@@ -179,7 +179,7 @@ async fn with_cut_off<T>(
 ) -> T {
     tokio::pin!(work);
     loop {
-        let waiting = Some(due).filter(|_| *link.borrow() == Connectivity::Lost);
+        let waiting = (*link.borrow() == Connectivity::Lost).then_some(due);
         tokio::select! {
             out = &mut work => return out,
             () = crate::clock::sleep_until(waiting) => {

@@ -128,10 +128,12 @@ impl Binds {
                 .map(|mount| mount.destination().clone());
             // Do not restore masked and read-only paths on top of a shared mount: those mounts would
             // propagate to the host and hide its files there.
-            let hidden = hidden
-                .iter()
-                .filter(|_| bind.propagation != Some(Propagation::Shared));
-            let inner = later.chain(hidden.cloned());
+            let hidden: &[PathBuf] = if bind.propagation == Some(Propagation::Shared) {
+                &[]
+            } else {
+                &hidden
+            };
+            let inner = later.chain(hidden.iter().cloned());
             LateBind {
                 inner: inner.filter(|path| path.starts_with(&target)).collect(),
                 target,

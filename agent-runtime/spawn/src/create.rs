@@ -64,7 +64,10 @@ pub(crate) fn run(report: &ReportPipe, armed: &ArmedCrashPoint) -> Result<(), Fa
         .map(|range| UserNamespace::open(range, &mut config))
         .transpose()?;
     let late_binds = mount(&request, &process.cwd, &mut config, users.as_ref())?;
-    let cgroups = rootfs::stage_cgroups(&request)?.filter(|_| request.mount_cgroups);
+    let mut cgroups = rootfs::stage_cgroups(&request)?;
+    if !request.mount_cgroups {
+        cgroups = None;
+    }
     if let Some(users) = &users {
         users.expose_mounts(&mut config)?;
         user_namespace::prepare_entry(&process)?;

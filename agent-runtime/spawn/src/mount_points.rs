@@ -49,7 +49,7 @@ pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<(), Failure> {
         }
         inherit_tmpfs_mode(mount, covered);
         let is_bind = mount.typ().as_deref() == Some("bind");
-        let source = mount.source().as_ref().filter(|_| is_bind);
+        let source = if is_bind { mount.source().as_ref() } else { None };
         tree.mounted.push((
             target.clone(),
             // `None` for a bind-mounted file, which has no children.
@@ -62,9 +62,12 @@ pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<(), Failure> {
 
 /// Gives a tmpfs the mode of the directory that it covers, unless a mode is specified, as runc does.
 fn inherit_tmpfs_mode(mount: &mut Mount, covered: Option<u32>) {
-    let Some(mode) = covered.filter(|_| inherits_mode(mount)) else {
+    let Some(mode) = covered else {
         return;
     };
+    if !inherits_mode(mount) {
+        return;
+    }
     let mut options = mount.options().clone().unwrap_or_default();
     options.push(format!("mode={mode:o}"));
     mount.set_options(Some(options));

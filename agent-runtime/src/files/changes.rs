@@ -113,7 +113,9 @@ impl Differ<'_> {
     fn record(&mut self, path: &Path, kind: ChangeKind) {
         self.changes.insert(path.to_owned(), kind);
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        if let Some(parent) = parent.filter(|_| kind != ChangeKind::Modified) {
+        if let Some(parent) = parent
+            && kind != ChangeKind::Modified
+        {
             let parent = self.changes.entry(parent.to_owned());
             parent.or_insert(ChangeKind::Modified);
         }

@@ -302,7 +302,9 @@ impl<'a, W: Write> Packer<'a, W> {
         } else {
             is_archived_xattr
         };
-        records.extend(volume::exact_time(stat).filter(|_| is_volume));
+        if is_volume {
+            records.extend(volume::exact_time(stat));
+        }
         for name in list[..length].split_inclusive(|byte| *byte == 0) {
             let Ok(name) = CStr::from_bytes_with_nul(name).map(CStr::to_owned) else {
                 continue;

@@ -139,7 +139,9 @@ fn sysctls(inputs: &Inputs<'_>) -> Result<HashMap<String, String>, SpecError> {
         check_sysctl(name, value, inputs.spec)?;
         merged.insert(name.clone(), value.clone());
     }
-    if let Some(groups) = merged.get_mut(PING_GROUPS).filter(|_| inputs.is_unprivileged()) {
+    if let Some(groups) = merged.get_mut(PING_GROUPS)
+        && inputs.is_unprivileged()
+    {
         *groups = mapped_groups(groups);
     }
     Ok(merged.into_iter().collect())

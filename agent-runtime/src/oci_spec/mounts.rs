@@ -112,11 +112,9 @@ pub(super) fn build_mounts(inputs: &Inputs<'_>) -> Result<(Vec<oci::Mount>, Vec<
     let covered = |path: &Path| targets.iter().any(|target| path == target);
     let has_custom_dev = covered(Path::new("/dev"));
     let shm = Path::new(SHM);
-    if let Some(namespace) = inputs
-        .paths
-        .shm_namespace
-        .clone()
-        .filter(|_| !has_custom_dev && !covered(shm))
+    if let Some(namespace) = inputs.paths.shm_namespace.clone()
+        && !has_custom_dev
+        && !covered(shm)
     {
         binds.push(Bind {
             target: shm.to_owned(),
@@ -443,7 +441,9 @@ fn bind_options(inputs: &Inputs<'_>, field: &str, requested: &Mount) -> Result<V
     let has = |word: &str| requested.options.iter().any(|option| option == word);
     let mut options = vec![if has(NO_SUBMOUNTS) { "bind" } else { "rbind" }.to_owned()];
     options.append(&mut flags);
-    options.extend(idmap(inputs).filter(|_| requested.kind == MountKind::Volume || has(IDMAP)));
+    if requested.kind == MountKind::Volume || has(IDMAP) {
+        options.extend(idmap(inputs));
+    }
     if read_only {
         options.push(if has(WRITABLE_SUBMOUNTS) { "ro" } else { "rro" }.to_owned());
     }

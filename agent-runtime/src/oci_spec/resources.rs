@@ -56,10 +56,13 @@ pub(crate) type CheckedLimits = (
 
 pub(crate) fn check_limits(inputs: &LimitInputs<'_>) -> Result<CheckedLimits, SpecError> {
     let has = |controller| inputs.host.cgroups.has(controller);
+    let memory = memory(inputs)?;
+    let cpu = cpu(inputs)?;
+    let pids = pids(inputs)?;
     Ok((
-        memory(inputs)?.filter(|_| has("memory")),
-        cpu(inputs)?,
-        pids(inputs)?.filter(|_| has("pids")),
+        if has("memory") { memory } else { None },
+        cpu,
+        if has("pids") { pids } else { None },
     ))
 }
 

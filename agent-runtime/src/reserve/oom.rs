@@ -26,9 +26,12 @@ pub enum OomCause {
 impl OomCause {
     /// Reads the cause from the cgroup of a container that has had a kill. `oom_file` is the file that counts kills.
     pub(crate) fn read(oom_file: &Path) -> Self {
-        let Some(directory) = oom_file.parent().filter(|_| oom_file.exists()) else {
+        let Some(directory) = oom_file.parent() else {
             return Self::Unknown;
         };
+        if !oom_file.exists() {
+            return Self::Unknown;
+        }
         let v2 = oom_file.ends_with("memory.events");
         let is_shared_possible = || {
             directory

@@ -61,7 +61,13 @@ impl FakeHost {
 
     fn limits(&self) -> [Option<u64>; 2] {
         let limits = [self.read(&self.memory_file()), self.read("parent/pids.max")];
-        limits.map(|text| text.parse().ok().filter(|_| text != V1_NO_LIMIT))
+        limits.map(|text| {
+            if text == V1_NO_LIMIT {
+                None
+            } else {
+                text.parse().ok()
+            }
+        })
     }
 
     fn set_usage(&self, memory: u64, processes: u64) {

@@ -148,7 +148,7 @@ fn new_session(
     let replayed =
         replay(descriptors.map(File::from), attached.log_size).map(|record| Ok(to_exec_output(record?)));
     Ok(AttachSession {
-        stdin: stdin.filter(|_| spec.stdin),
+        stdin: if spec.stdin { stdin } else { None },
         output: AttachStream(replayed.chain(live).boxed()),
         control: AttachControl {
             id: id.clone(),

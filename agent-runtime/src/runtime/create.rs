@@ -172,11 +172,9 @@ impl Runtime {
             .await
             .map_err(io_error(&spec, "connecting to its shim"))?;
         let mut descriptors = vec![spawn];
-        descriptors.extend(
-            payloads
-                .filter(|_| !spec.payloads.is_empty())
-                .map(PayloadFiles::mount),
-        );
+        if !spec.payloads.is_empty() {
+            descriptors.extend(payloads.map(PayloadFiles::mount));
+        }
         let reply = shim.call(&Request::Create, &descriptors).await;
         match reply.map_err(io_error(&spec, "waiting for its shim"))? {
             Reply::Created { .. } => {}

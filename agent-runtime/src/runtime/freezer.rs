@@ -47,9 +47,9 @@ pub(super) async fn freeze_within(cgroup: &Cgroup, timeout: Duration) -> io::Res
 
 /// Thaws the cgroup if it is frozen.
 pub(super) fn thaw(cgroup: &Cgroup) -> io::Result<()> {
-    match control_file(cgroup).filter(|_| is_frozen(cgroup)) {
-        Some(file) => fs::write(file, if cgroup.v2 { "0" } else { "THAWED" }),
-        None => Ok(()),
+    match control_file(cgroup) {
+        Some(file) if is_frozen(cgroup) => fs::write(file, if cgroup.v2 { "0" } else { "THAWED" }),
+        _ => Ok(()),
     }
 }
 

@@ -30,9 +30,12 @@ impl Inner {
 fn in_pid_namespace(main_process: &PidRecord) -> Vec<u32> {
     let namespace_of = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     // Check the PID after reading, in case it was reused.
-    let Some(namespace) = namespace_of(main_process.pid).filter(|_| main_process.is_current()) else {
+    let Some(namespace) = namespace_of(main_process.pid) else {
         return Vec::new();
     };
+    if !main_process.is_current() {
+        return Vec::new();
+    }
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut members = Vec::from_iter(

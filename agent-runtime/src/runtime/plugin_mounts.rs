@@ -104,8 +104,11 @@ pub(super) fn in_use(inner: &Inner) -> Result<Vec<(ContainerId, PluginMount)>, L
     let mut used = Vec::new();
     for id in inner.container_ids()? {
         let directory = inner.run_dir(&id);
-        let mounts = read(&directory).into_iter().filter(|_| !has_exited(&directory));
-        used.extend(mounts.map(|mount| (id.clone(), mount)));
+        for mount in read(&directory) {
+            if !has_exited(&directory) {
+                used.push((id.clone(), mount));
+            }
+        }
     }
     Ok(used)
 }

@@ -78,7 +78,8 @@ impl Runtime {
         freezer::thaw(&group).map_err(failed("the cgroup freeze"))?;
         self.stop_shim(id, &directory).await.map_err(failed("the shim"))?;
         // Without a cgroup, the main process has its own PID namespace, and is the last one to exit.
-        if let Some(process) = main_process.filter(|_| group.hierarchies.is_empty())
+        if let Some(process) = main_process
+            && group.hierarchies.is_empty()
             && !process.exits_within(cgroup::KILL_TIMEOUT).await
         {
             let (id, pid) = (id.clone(), process.pid);

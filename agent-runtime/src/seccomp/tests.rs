@@ -312,9 +312,11 @@ fn resolved_rules_match_docker() {
         ours.dedup();
         // That version allows `AF_ALG`. Another test covers every address family.
         let mut expected = golden[set].clone();
-        let for_admin = ADDED_FOR_ADMIN.split(' ').filter(|_| set == "all");
-        let added = ADDED_FOR_ALL.split(' ').chain(for_admin);
-        expected.extend(added.map(|name| format!("{name} [] Allow")));
+        let mut added = Vec::from_iter(ADDED_FOR_ALL.split(' '));
+        if set == "all" {
+            added.extend(ADDED_FOR_ADMIN.split(' '));
+        }
+        expected.extend(added.iter().map(|name| format!("{name} [] Allow")));
         expected.sort();
         for rules in [&mut ours, &mut expected] {
             rules.retain(|rule| !rule.starts_with("socket "));

@@ -118,7 +118,11 @@ impl Volumes {
             let is_elsewhere = [&dir, &data]
                 .iter()
                 .any(|it| it.is_symlink() || folder::is_mount_point(it));
-            let folder = data.canonicalize().ok().filter(|_| is_elsewhere);
+            let folder = if is_elsewhere {
+                data.canonicalize().ok()
+            } else {
+                None
+            };
             Ok(folder.map_or_else(|| DataPlace::Volume(name.to_owned()), DataPlace::Folder))
         })
         .await
@@ -361,9 +365,9 @@ impl Shared {
         let is_mount_point =
             matches!(destination.place, DataPlace::Folder(_)) && folder::is_mount_point(&path);
         let dir = Path::new(home.file_name().unwrap_or_default()).join(index.to_string());
-        let (base, dir) = match path.parent().filter(|_| !is_mount_point) {
-            Some(parent) => (parent.to_owned(), dir),
-            None => (path.clone(), Path::new(RESERVED_DIR).join(dir)),
+        let (base, dir) = match path.parent() {
+            Some(parent) if !is_mount_point => (parent.to_owned(), dir),
+            _ => (path.clone(), Path::new(RESERVED_DIR).join(dir)),
         };
         let mut bound_volume = None;
         if !destination.spec.options.is_empty() {

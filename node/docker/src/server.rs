@@ -176,7 +176,9 @@ async fn serve_http(
         let barrier = barrier::is_needed(request.headers()).then(|| barrier.clone());
         async move {
             let response = respond(app, request, read_only).await;
-            if let Some(barrier) = barrier.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
+            if let Some(barrier) = barrier
+                && response.status() == StatusCode::SWITCHING_PROTOCOLS
+            {
                 barrier.after_next_write();
             }
             Ok::<_, Infallible>(response)

@@ -91,10 +91,10 @@ impl TaskSummary {
         &self,
         owner: &(Service, v1::ServiceSummary),
     ) -> Option<(Service, v1::ServiceSummary)> {
-        let revision = self
-            .revision
-            .as_ref()
-            .filter(|_| self.task.revision != owner.0.revision)?;
+        if self.task.revision == owner.0.revision {
+            return None;
+        }
+        let revision = self.revision.as_ref()?;
         let (mut service, summary) = owner.clone();
         service.spec.task.clone_from(&revision.task);
         service.spec.docker_spec.clone_from(&revision.docker_spec);

@@ -88,9 +88,11 @@ impl Roles {
             }
         };
         identity.membership.advertise_setting = Some(self.advertise_setting());
-        let listener = listener
-            .ok()
-            .filter(|_| identity.membership.role == Role::Manager);
+        let listener = if identity.membership.role == Role::Manager {
+            listener.ok()
+        } else {
+            None
+        };
         Ok((identity, listener))
     }
 

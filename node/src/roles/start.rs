@@ -67,7 +67,9 @@ impl Roles {
         let live = LiveCredentials::new(&identity.credentials)?;
         let location = Location::detect(&identity.membership, self.config.listen).await;
         let (mut manager, mut tokens, mut listen) = (ManagerState::None, Default::default(), None);
-        if let Some(bound) = listener.filter(|_| host.is_prepared()) {
+        if let Some(bound) = listener
+            && host.is_prepared()
+        {
             match host.start(&identity, &live, &location, bound).await {
                 Ok(started) => {
                     (tokens, listen) = (started.tokens.clone(), Some(started.view.listen));

@@ -60,7 +60,11 @@ pub struct Mesh {
 impl OtherNodes {
     /// Returns the tunnel, if there are other nodes.
     pub(crate) fn tunnel(&self) -> Option<&Tunnel> {
-        self.tunnel.as_ref().filter(|_| !self.nodes.is_empty())
+        if self.nodes.is_empty() {
+            None
+        } else {
+            self.tunnel.as_ref()
+        }
     }
 
     /// Returns the node that hosts a container address.
@@ -82,7 +86,8 @@ impl OtherNodes {
 
     /// Returns the mesh, if it has at least one peer.
     pub(crate) fn mesh(&self) -> Option<&Mesh> {
-        self.mesh.as_ref().filter(|_| self.peers().next().is_some())
+        let mesh = self.mesh.as_ref()?;
+        self.peers().next().is_some().then_some(mesh)
     }
 
     /// Returns the address, public key and WireGuard endpoint of each reachable node that has a key.
@@ -147,7 +152,7 @@ impl OtherNodes {
     }
 
     fn inner_tunnel_to(&self, nodes: Locations) -> Self {
-        let ends = self.tunnel.filter(|_| self.mesh().is_some());
+        let ends = if self.mesh().is_some() { self.tunnel } else { None };
         Self {
             tunnel: ends.map(|tunnel| Tunnel {
                 address: mesh_address(tunnel.address),

@@ -494,12 +494,12 @@ impl Engine {
             .as_ref()
             .filter(|(_, rounds)| *rounds >= MIN_FAILED_ROUNDS)?;
         let tunnel = self.desired.tables.others.tunnel();
-        let remedy = match tunnel.filter(|_| reason.contains(IN_USE)) {
-            Some(tunnel) => format!(
+        let remedy = match tunnel {
+            Some(tunnel) if reason.contains(IN_USE) => format!(
                 "check whether another program uses UDP port {}; retrying every second",
                 tunnel.port
             ),
-            None => "check the log of shoald; retrying every second".to_owned(),
+            _ => "check the log of shoald; retrying every second".to_owned(),
         };
         Some(Problem::new(
             &format!("cannot configure the container network on this node: {reason}"),

@@ -215,9 +215,11 @@ fn outdated_in_router(notification: &Notification<'_>, state: &NamespaceState) -
         RTM_NEWLINK => {
             // A link is down while the engine creates it. Its creation marks all flags as changed.
             let changed = number_at(notification, 12)?;
-            cached
-                .filter(|_| changed & IFF_UP != 0 && changed != u32::MAX)
-                .map(Outdated::Link)
+            if changed & IFF_UP != 0 && changed != u32::MAX {
+                cached.map(Outdated::Link)
+            } else {
+                None
+            }
         }
         RTM_DELLINK | RTM_DELADDR | RTM_NEWNEIGH | RTM_DELNEIGH => cached.map(Outdated::Link),
         RTM_NEWROUTE if protocol == Some(RTPROT_KERNEL) => None,
@@ -266,11 +268,10 @@ fn number_at(notification: &Notification<'_>, offset: usize) -> Option<u32> {
 
 /// Returns whether the MTU of a known link changed.
 fn changes_mtu(notification: &Notification<'_>, state: &NamespaceState) -> bool {
-    let Some((header, list)) = notification
-        .body
-        .split_at_checked(16)
-        .filter(|_| notification.kind == RTM_NEWLINK)
-    else {
+    if notification.kind != RTM_NEWLINK {
+        return false;
+    }
+    let Some((header, list)) = notification.body.split_at_checked(16) else {
         return false;
     };
     let known = u32_ne(&header[4..]).and_then(|index| state.links.get(&index));

@@ -85,8 +85,8 @@ pub(super) fn find_owner(link: &Link, address: IpAddr) -> io::Result<Option<Stri
     for _ in 0..PROBES {
         send(&socket, link, &probe)?;
         let start = Instant::now();
-        while let Some(frame) =
-            receive(&socket, RecvFlags::empty()).filter(|_| start.elapsed() < PROBE_WAIT * 2)
+        while let Some(frame) = receive(&socket, RecvFlags::empty())
+            && start.elapsed() < PROBE_WAIT * 2
         {
             if announced(&frame) == Some(address) {
                 let mac = Vec::from_iter(frame[6..12].iter().map(|byte| format!("{byte:02x}"))).join(":");

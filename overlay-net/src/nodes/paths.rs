@@ -361,10 +361,11 @@ impl Path {
         let rounds = self.confirming_rounds();
         if self.reduced_rounds >= rounds {
             // On a lossy path, one round can miss the largest size that fits.
-            let earlier = self
-                .quality
-                .largest_acked(rounds)
-                .filter(|_| self.quality.has_loss());
+            let earlier = if self.quality.has_loss() {
+                self.quality.largest_acked(rounds)
+            } else {
+                None
+            };
             let acked = largest_acked.map(usize::from).into_iter().chain(earlier);
             let step = acked.min().unwrap_or(MTU_STEPS.len() - 1);
             self.mtu_reduction = MTU_STEPS.get(step).copied().unwrap_or_default();
@@ -431,34 +432,35 @@ mod tests {
 
     #[test]
     fn packet_loss_lowers_no_mtu_and_hides_no_narrow_path() {
-        for (first_fitting_step, reduction) in [(0, None), (3, Some(80))] {
-            let (node, start) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
-            let (mut paths, mut random, mut found) = (Paths::default(), 1_u32, None);
-            let mut arrives = || {
-                random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-                random > u32::MAX / 4
-            };
-            paths.set_nodes(&[node].into(), &BTreeSet::new(), start);
-            for _ in 0..2000 {
-                let now = paths.next_deadline().unwrap();
-                let (_, round) = paths.begin_due_round(now).unwrap();
-                let sizes = u8::try_from(round.sizes).unwrap();
-                for step in (first_fitting_step..sizes)
-                    .map(Some)
-                    .chain([None])
-                    .filter(|_| arrives())
-                {
+        check_lossy_path(0, None);
+        check_lossy_path(3, Some(80));
+    }
+
+    fn check_lossy_path(first_fitting_step: u8, reduction: Option<u32>) {
+        let (node, start) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
+        let (mut paths, mut random, mut found) = (Paths::default(), 1_u32, None);
+        let mut arrives = || {
+            random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            random > u32::MAX / 4
+        };
+        paths.set_nodes(&[node].into(), &BTreeSet::new(), start);
+        for _ in 0..2000 {
+            let now = paths.next_deadline().unwrap();
+            let (_, round) = paths.begin_due_round(now).unwrap();
+            let sizes = u8::try_from(round.sizes).unwrap();
+            for step in (first_fitting_step..sizes).map(Some).chain([None]) {
+                if arrives() {
                     paths.update(node, |path| path.record_ack(round.number, step, now));
                 }
-                found = paths.get(node).unwrap().findings(now).mtu_reduction;
-                assert!(
-                    found.is_none() || found == reduction,
-                    "{found:?} in round {}",
-                    round.number
-                );
             }
-            assert_eq!(found, reduction);
+            found = paths.get(node).unwrap().findings(now).mtu_reduction;
+            assert!(
+                found.is_none() || found == reduction,
+                "{found:?} in round {}",
+                round.number
+            );
         }
+        assert_eq!(found, reduction);
     }
 
     #[test]

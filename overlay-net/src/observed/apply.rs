@@ -105,10 +105,8 @@ impl Observed {
                     .into_iter()
                     .chain(self.endpoints.values_mut());
                 for other in others {
-                    if let Some(end) = other
-                        .link_by_alias(&alias)
-                        .filter(|_| !alias.is_empty())
-                        .map(|end| end.index)
+                    if !alias.is_empty()
+                        && let Some(end) = other.link_by_alias(&alias).map(|end| end.index)
                     {
                         other.remove_link(end);
                     }

@@ -64,7 +64,7 @@ impl CrossNodeRules {
     pub(super) fn new(desired: &Desired) -> Self {
         let others = &desired.tables.others;
         let tunnel = others.tunnel();
-        let tunnel_in_mesh = tunnel.filter(|_| others.mesh().is_some());
+        let tunnel_in_mesh = if others.mesh().is_some() { tunnel } else { None };
         Self {
             has_other_nodes: tunnel.is_some(),
             mesh: tunnel_in_mesh.map(|tunnel| mesh_address(tunnel.address)),

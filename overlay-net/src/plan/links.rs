@@ -325,7 +325,11 @@ impl<'a> RequestBuilder<'a> {
 
     /// Sets a link's alias and brings it up. The loopback device gets no alias.
     pub(super) fn bring_up(&mut self, link: u32, alias: &str, v6: bool, is_new: bool) {
-        let current = self.current.links.get(&link).filter(|_| !is_new);
+        let current = if is_new {
+            None
+        } else {
+            self.current.links.get(&link)
+        };
         if link != LOOPBACK && current.is_none_or(|current| current.alias != alias) {
             let alias = alias.to_owned();
             self.list.push(Request::Mark { link, alias, v6 });

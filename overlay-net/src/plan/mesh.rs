@@ -244,8 +244,10 @@ struct MeshRoutes {
 
 /// Returns the policy routing rules for [`DIRECT_MARK`].
 pub(super) fn rules(desired: &Desired, observed: &Observed) -> BTreeSet<MarkRule> {
+    if desired.tables.others.mesh().is_none() {
+        return BTreeSet::new();
+    }
     let families = observed.families(Side::Router).iter();
-    let families = families.filter(|_| desired.tables.others.mesh().is_some());
     let rule = |family: &Family| MarkRule {
         family: *family,
         mark: DIRECT_MARK,

@@ -46,7 +46,7 @@ pub(super) fn destinations(tag: &Tag, desired: &Desired, observed: &Observed) ->
     let overlapping: Vec<Prefix> = routes(tag, desired, observed).map(|route| route.to).collect();
     let subnets: Vec<Prefix> = desired.tables.subnets().collect();
     let within = |ranges: &[Prefix], address: IpAddr| ranges.iter().any(|range| range.contains(address));
-    let mut addresses: BTreeSet<IpAddr> = published_targets(desired).collect();
+    let mut addresses = published_targets(desired);
     // The host's proxies connect to backends directly, even in networks that only other nodes have.
     let ports = desired.tables.host_backends();
     let backends = ports.flat_map(|(_, port)| port.backends.iter().chain(&port.draining));
@@ -86,12 +86,16 @@ fn covers(outer: Prefix, inner: Prefix) -> bool {
 }
 
 /// Returns the DNAT targets of published ports: the VIP, or the backend if there is no VIP.
-fn published_targets(desired: &Desired) -> impl Iterator<Item = IpAddr> {
-    desired.tables.ports.values().flat_map(|port| {
-        let direct = port.vip.iter().next().is_none();
-        let backends = port.backends.iter().filter(move |_| direct);
-        port.vip.iter().chain(backends.map(SocketAddr::ip))
-    })
+fn published_targets(desired: &Desired) -> BTreeSet<IpAddr> {
+    let mut targets = BTreeSet::new();
+    for port in desired.tables.ports.values() {
+        if port.vip.iter().next().is_some() {
+            targets.extend(port.vip.iter());
+        } else {
+            targets.extend(port.backends.iter().map(SocketAddr::ip));
+        }
+    }
+    targets
 }
 
 fn addresses_in_use(desired: &Desired) -> impl Iterator<Item = IpAddr> {

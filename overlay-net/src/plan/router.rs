@@ -69,7 +69,10 @@ pub(super) fn plan(
         }
     };
     let empty = TableState::default();
-    let current = current.filter(|_| !phases.recreate).unwrap_or(&empty);
+    let current = match current {
+        Some(current) if !phases.recreate => current,
+        _ => &empty,
+    };
     // A recreated table is empty, so all keys are planned regardless of the scope.
     let all_keys = scope.whole || phases.recreate;
     let name = table(tag, family).name;

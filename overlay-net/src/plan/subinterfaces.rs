@@ -180,14 +180,12 @@ pub(super) fn add_container_config(
             length,
         });
         let same_family = |gateway: &IpAddr| gateway.is_ipv4() == address.is_ipv4();
-        let Some(gateway) = subinterface
-            .gateways
-            .iter()
-            .find(same_family)
-            .filter(|_| is_default(address))
-        else {
+        let Some(gateway) = subinterface.gateways.iter().find(same_family) else {
             continue;
         };
+        if !is_default(address) {
+            continue;
+        }
         wanted.routes.insert(Route {
             to: Prefix::containing(gateway, 0),
             via: if subinterface.is_routed() {

@@ -112,9 +112,11 @@ fn parse_server(text: &str) -> Option<SocketAddr> {
     };
     let address: Ipv6Addr = address.parse().ok()?;
     let by_name = || {
-        let plain = !link.contains('/') && !link.starts_with('.');
-        let index = fs::read_to_string(format!("/sys/class/net/{link}/ifindex")).ok();
-        index.filter(|_| plain)?.trim().parse().ok()
+        if link.contains('/') || link.starts_with('.') {
+            return None;
+        }
+        let index = fs::read_to_string(format!("/sys/class/net/{link}/ifindex")).ok()?;
+        index.trim().parse().ok()
     };
     let link = link.parse().ok().or_else(by_name)?;
     Some(SocketAddrV6::new(address, PORT, 0, link).into())

@@ -47,11 +47,11 @@ pub(super) async fn run(listener: TcpListener, backends: Rc<Backends>, limits: L
         match accepted {
             Ok((client, from)) => {
                 let permit = Arc::clone(&limits.all).try_acquire_owned().ok();
-                match permit.filter(|_| open.len() < MAX_CONNECTIONS) {
-                    Some(permit) => {
+                match permit {
+                    Some(permit) if open.len() < MAX_CONNECTIONS => {
                         open.spawn_local(proxy_connection(client, from, Rc::clone(&backends), permit));
                     }
-                    None => reset(&client),
+                    _ => reset(&client),
                 }
             }
             Err(error) => {

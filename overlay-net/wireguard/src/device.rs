@@ -159,8 +159,10 @@ impl Device {
         let expected = saved.queues.saturating_add(saved.sockets).saturating_add(1);
         let found = handover.descriptors.len();
         let mut descriptors = handover.descriptors.into_iter();
-        let uapi = descriptors.next().filter(|_| found == expected);
-        let uapi = uapi.ok_or(HandoverError::Descriptors { expected, found })?;
+        let uapi = match descriptors.next() {
+            Some(uapi) if found == expected => uapi,
+            _ => return Err(HandoverError::Descriptors { expected, found }),
+        };
         let tun = descriptors.by_ref().take(saved.queues).map(Arc::new).collect();
         let udp: io::Result<Vec<_>> = descriptors
             .map(|socket| Udp::adopt(socket).map(Arc::new))

@@ -86,10 +86,11 @@ impl StageBuilder<'_> {
                     source: String::new(),
                     target: PathBuf::new(),
                     read_only: false,
-                    options: Some(format!("size={size_bytes}"))
-                        .filter(|_| *size_bytes > 0)
-                        .into_iter()
-                        .collect(),
+                    options: if *size_bytes > 0 {
+                        vec![format!("size={size_bytes}")]
+                    } else {
+                        Vec::new()
+                    },
                 },
                 MountKind::Secret { .. } => {
                     if self.add_secret(requested, spec, &mut contents)? {

@@ -363,10 +363,10 @@ impl StageBuilder<'_> {
         if exit != 0 {
             // Docker's clients match this text.
             let command = step.arguments.join(" ");
-            let limit = self.builder.spec.limits.memory.filter(|_| exit == KILLED);
-            let limit = limit
-                .map(|it| format!(" (its memory is limited to {} MiB)", it >> 20))
-                .unwrap_or_default();
+            let limit = match self.builder.spec.limits.memory {
+                Some(it) if exit == KILLED => format!(" (its memory is limited to {} MiB)", it >> 20),
+                _ => String::new(),
+            };
             return Err(format!(
                 "The command '{command}' returned a non-zero code: {exit}{limit}"
             ));

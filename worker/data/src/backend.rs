@@ -120,12 +120,11 @@ impl Backend {
         let parse = |(name, size): (String, u64)| Some((name.parse().ok()?, size.try_into().ok()?));
         let mut files: Vec<(Id, u32)> = files.into_iter().filter_map(parse).collect();
         for (id, (kind, bytes)) in lock(&self.overlay).iter().flatten() {
-            files.extend(
-                u32::try_from(bytes.len())
-                    .ok()
-                    .filter(|_| *kind == file_type)
-                    .map(|size| (*id, size)),
-            );
+            if *kind == file_type
+                && let Ok(size) = u32::try_from(bytes.len())
+            {
+                files.push((*id, size));
+            }
         }
         let removals = lock(&self.removals);
         files.retain(|(id, _)| !removals.contains_key(id));

@@ -138,8 +138,9 @@ impl Resource {
             self.dir.join("created"),
             tokio::fs::metadata(self.image()).await.ok(),
         );
-        let existing =
-            image.filter(|_| marker.exists() && self.dir.join("metadata").exists() && !self.is_deleted());
+        let is_complete =
+            image.is_some() && marker.exists() && self.dir.join("metadata").exists() && !self.is_deleted();
+        let existing = if is_complete { image } else { None };
         if existing.is_none() {
             if !may_create {
                 return Err(io::Error::other(format!(

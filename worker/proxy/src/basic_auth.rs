@@ -87,10 +87,11 @@ fn credentials(header: &HeaderValue) -> Option<(String, String)> {
         .ok()
         .filter(|it| it.len() <= MAX_HEADER_BYTES)?
         .split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
     let decoded = String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?;
-    let (user, password) = decoded
-        .split_once(':')
-        .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let (user, password) = decoded.split_once(':')?;
     Some((user.to_owned(), password.to_owned()))
 }
 

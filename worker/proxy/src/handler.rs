@@ -72,7 +72,9 @@ pub(crate) async fn handle(
         headers::edit(response.headers_mut(), &route.spec.options.response_headers);
     }
     exchange.begin_response(response.status().as_u16());
-    if let Some(upgraded) = upgraded.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
+    if let Some(upgraded) = upgraded
+        && response.status() == StatusCode::SWITCHING_PROTOCOLS
+    {
         tokio::spawn(upstream::tunnel(
             exchange,
             upgraded,
@@ -199,7 +201,10 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
     let request = Request::from_parts(head, RequestBody::new(body, &exchange.client, route));
     let mut response = upstream::send(exchange, pool, cookie.as_deref(), request).await?;
     let chosen = exchange.lease.as_ref().map(|lease| &lease.backend.cookie);
-    if let Some(chosen) = chosen.filter(|_| spec.sticky && chosen != cookie.as_ref()) {
+    if spec.sticky
+        && chosen != cookie.as_ref()
+        && let Some(chosen) = chosen
+    {
         let secure = if origin.is_https { "; Secure" } else { "" };
         let cookie = format!(
             "{}={chosen}; Path=/; HttpOnly; SameSite=Lax{secure}",

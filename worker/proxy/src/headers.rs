@@ -44,9 +44,9 @@ impl Authority {
             _ => return Err(BAD_HOST),
         };
         let text = value.to_str().or(Err(BAD_HOST))?;
-        let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-            Some((host, port)) => (host, Some(port.parse().or(Err(BAD_HOST))?)),
-            None => (text, None),
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if !text.ends_with(']') => (host, Some(port.parse().or(Err(BAD_HOST))?)),
+            _ => (text, None),
         };
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
         if !is_host_name(&host) && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
@@ -76,7 +76,9 @@ impl Origin {
             });
             // Each proxy appends its client. Everything before the last untrusted address may be forged.
             let mut hops = items(headers, FORWARDED_FOR).rev().map_while(parse_hop);
-            while let Some(hop) = hops.next().filter(|_| trusts(origin.address)) {
+            while let Some(hop) = hops.next()
+                && trusts(origin.address)
+            {
                 origin.address = hop;
             }
         }
@@ -102,10 +104,11 @@ pub(crate) fn check_framing(headers: &HeaderMap) -> Result<(), Refusal> {
 
 /// Returns the protocol to which the client wants to switch. With `h2c`, its later requests would bypass the routes.
 pub(crate) fn upgrade(request: &Parts) -> Option<HeaderValue> {
+    if request.version != Version::HTTP_11 {
+        return None;
+    }
     let headers = &request.headers;
-    let protocol = headers
-        .get(header::UPGRADE)
-        .filter(|_| request.version == Version::HTTP_11)?;
+    let protocol = headers.get(header::UPGRADE)?;
     let name = protocol.to_str().ok()?.to_ascii_lowercase();
     let is_http = ["h2", "http", "tls"].iter().any(|it| name.contains(it));
     (!is_http && has_item(headers, header::CONNECTION, "upgrade")).then(|| protocol.clone())

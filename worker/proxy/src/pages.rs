@@ -66,10 +66,12 @@ impl Pages {
     }
 
     pub(crate) fn refuse(&self, refusal: Refusal) -> Response<Content> {
-        with_page(
-            refusal,
-            self.error.as_ref().filter(|_| refusal.0.is_server_error()),
-        )
+        let page = if refusal.0.is_server_error() {
+            self.error.as_ref()
+        } else {
+            None
+        };
+        with_page(refusal, page)
     }
 }
 

@@ -109,7 +109,8 @@ impl Pool {
                 backend.awaited.cancel();
             }
             members.by_address.insert(task.address, Arc::clone(&backend));
-            match weight.filter(|_| backend.is_canary) {
+            let canary_weight = if backend.is_canary { weight } else { None };
+            match canary_weight {
                 _ if task.draining => backend.drain(),
                 Some(0) => {}
                 share => {

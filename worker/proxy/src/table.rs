@@ -265,13 +265,10 @@ fn dashboard_site(old: &Table, config: &ProxyConfig) -> Site {
 /// Returns a host's chain and key. Until its own are issued, those of its wildcard serve.
 fn pem_of<'a>(config: &'a ProxyConfig, spec: &HttpRoute) -> Option<&'a shoal_core::model::SecretText> {
     config.credentials.get(&certificate_key(spec)).or_else(|| {
-        let host = format!(
-            "*.{}",
-            spec.host
-                .split_once('.')
-                .filter(|_| spec.host != config.dashboard_host)?
-                .1
-        );
+        if spec.host == config.dashboard_host {
+            return None;
+        }
+        let host = format!("*.{}", spec.host.split_once('.')?.1);
         config.credentials.get(&certificate_key(&HttpRoute {
             host,
             ..HttpRoute::default()

@@ -186,10 +186,10 @@ pub(crate) fn for_client(
     let has_no_content = response.status() == StatusCode::NO_CONTENT;
     headers::repair_length(response.headers_mut(), has_no_content);
     if let Some(protocol) = protocol {
-        headers::set_upgrade(
-            response.headers_mut(),
-            protocol.filter(|_| may_switch).ok_or(BROKEN)?,
-        );
+        if !may_switch {
+            return Err(BROKEN);
+        }
+        headers::set_upgrade(response.headers_mut(), protocol.ok_or(BROKEN)?);
     }
     *response.version_mut() = Version::HTTP_11;
     Ok(response.map(Either::Left))

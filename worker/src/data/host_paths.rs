@@ -223,8 +223,12 @@ pub(crate) fn is_local_dir(path: &Path) -> bool {
 
 /// Returns the bind sources of a service's task. Standalone containers never move, so theirs are not tracked.
 pub(crate) fn bind_sources(task: &AssignedTask) -> Vec<String> {
-    let binds = binds(&task.spec.container).filter(|_| !task.own);
-    binds.map(|(path, _)| path.clone()).collect()
+    if task.own {
+        return Vec::new();
+    }
+    binds(&task.spec.container)
+        .map(|(path, _)| path.clone())
+        .collect()
 }
 
 impl Shared {

@@ -96,7 +96,8 @@ impl ProjectFiles {
         let mut retained = self.retained.subscribe();
         loop {
             let is_manager = *self.role.borrow() == Role::Manager;
-            let images = retained.borrow_and_update().clone().filter(|_| is_manager);
+            let images = retained.borrow_and_update().clone();
+            let images = if is_manager { images } else { None };
             let mut pause = GC_INTERVAL;
             for image in images.into_iter().flatten() {
                 if let Err(error) = self.fetch(&image, &Progress::none()).await {

@@ -137,8 +137,10 @@ impl GateState {
             .retain(|container, claim| *claim >= request || existing.contains(container));
         let rivals = existing.into_iter().filter_map(|container| {
             let claim = self.claims.get(&container).copied();
-            let task =
-                task_of(&container).and_then(|(other, _)| self.tasks.get(&other).filter(|_| other != *id));
+            let task = match task_of(&container) {
+                Some((other, _)) if other != *id => self.tasks.get(&other),
+                _ => None,
+            };
             let may_conflict = task.is_none_or(|task| candidate.may_conflict_with(&task.writer));
             (may_conflict && claim != Some(request)).then(|| Rival {
                 container,

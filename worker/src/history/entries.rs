@@ -76,7 +76,10 @@ impl Entry {
 
     /// Returns what identifies an entry that a restarted daemon records again.
     pub(super) fn identity(&self) -> Option<(TaskId, u32, String)> {
-        let task = self.task.as_ref().filter(|_| self.kind != "health")?;
+        if self.kind == "health" {
+            return None;
+        }
+        let task = self.task.as_ref()?;
         Some((task.id.clone(), task.attempt, self.detail.clone()))
     }
 

@@ -238,7 +238,10 @@ impl Link {
 
     /// Describes the log, unless it is empty or one of the `current` containers'.
     fn kept(&self, current: &BTreeSet<ContainerId>) -> Option<v1::KeptLog> {
-        let (task, _) = task_of(&self.container).filter(|_| !current.contains(&self.container))?;
+        if current.contains(&self.container) {
+            return None;
+        }
+        let (task, _) = task_of(&self.container)?;
         let (.., last_write) = generations(&self.path, &self.container).next()?;
         let is_replaced = || {
             current

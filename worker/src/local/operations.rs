@@ -40,9 +40,11 @@ impl LocalService {
     /// Updates the limits of a running container. A stopped one gets its limits when it starts.
     pub(super) async fn limit_container(&self, request: v1::ContainerLimitRequest) -> Result<(), Status> {
         let target = self.resolve_target(&request.container).await?;
+        if !target.is_running {
+            return Ok(());
+        }
         let posted = self.board().map(|board| board.all()).unwrap_or_default();
-        let posted = posted.iter().find(|posted| posted.container == target.container);
-        let Some(posted) = posted.filter(|_| target.is_running) else {
+        let Some(posted) = posted.iter().find(|posted| posted.container == target.container) else {
             return Ok(());
         };
         let mut spec = posted.task.spec.container.clone();

@@ -109,7 +109,7 @@ fn task_target(posted: &PostedReport, status: Option<&ContainerStatus>) -> Targe
     let state = posted.report.state;
     let layer = posted.task.layer();
     // An exited container no longer exists in the runtime, so use the ID of its writable layer if that is kept.
-    let files = layer.clone().filter(|_| status.is_none());
+    let files = if status.is_none() { layer.clone() } else { None };
     let has_ended =
         |status: &ContainerStatus| state.is_terminal() || matches!(status.state, ContainerState::Exited(_));
     Target {

@@ -31,7 +31,9 @@ pub(crate) async fn follow(
             Membership::Removed { .. } => Some(Vec::new()),
         };
         let repeats = wanted.as_ref().is_some_and(|it| !it.is_empty());
-        if let Some(wanted) = wanted.filter(|_| is_current) {
+        if let Some(wanted) = wanted
+            && is_current
+        {
             let leases = leases.clone();
             if let (Ok(Err(error)), 0) = (spawn_blocking(move || leases.apply(&wanted)).await, round) {
                 tracing::error!(%error, "cannot apply the floating addresses");

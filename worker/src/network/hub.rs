@@ -406,7 +406,7 @@ fn endpoint(
             links: link_aliases(task),
         },
         // Standalone containers reach each other in the default network, as on Docker's bridge.
-        peer_network: translation.ingress().filter(|_| task.own),
+        peer_network: if task.own { translation.ingress() } else { None },
     })
 }
 

@@ -154,14 +154,15 @@ fn visited_ports(ports: Option<[u16; 2]>, services: &RoutedServices, role: &Prox
     let (Some([http, https]), ProxyRole::Serving(config)) = (ports, role) else {
         return BTreeSet::new();
     };
-    let routes = services
-        .values()
-        .flat_map(|service| &service.routes)
-        .filter(|_| !config.omits_routes);
-    let of_routes = routes.map(|route| if route.tls == RouteTls::Off { http } else { https });
-    of_routes
-        .chain(config.serves_dashboard.then_some(https))
-        .collect()
+    let mut visited = BTreeSet::new();
+    if !config.omits_routes {
+        let routes = services.values().flat_map(|service| &service.routes);
+        visited.extend(routes.map(|route| if route.tls == RouteTls::Off { http } else { https }));
+    }
+    if config.serves_dashboard {
+        visited.insert(https);
+    }
+    visited
 }
 
 /// Queues a report, unless both it and the previous one are empty.

@@ -450,7 +450,7 @@ impl Translation {
     fn member(&self, task: &TaskId) -> Option<Member<'_>> {
         let endpoint: &TableEndpoint = self.source.endpoints.get(task)?;
         let here = endpoint.node == self.node;
-        let local_state = self.local_states.get(task).filter(|_| here);
+        let local_state = if here { self.local_states.get(task) } else { None };
         let draining = match local_state {
             Some(LocalState::Gone | LocalState::Restarted) => return None,
             Some(LocalState::Draining) => true,
@@ -467,7 +467,8 @@ impl Translation {
         let place = self.source.places.get(task)?;
         let names = place.names.as_ref()?;
         let here = place.node == self.node;
-        let phase = match self.local_state(task).filter(|_| here) {
+        let local_state = if here { self.local_state(task) } else { None };
+        let phase = match local_state {
             Some(LocalState::Gone) => return None,
             Some(LocalState::Draining) => Phase::Stopping,
             _ if names.stopping => Phase::Stopping,
@@ -540,7 +541,11 @@ pub(crate) fn difference(held: &NetworkTables, full: &TablesDiff) -> TablesDiff 
     let changed = |pools: &Vec<_>| *pools != held.pools || full.data_path_port != held.data_path_port;
     let pools = full.pools.clone().filter(changed);
     TablesDiff {
-        data_path_port: full.data_path_port.filter(|_| pools.is_some()),
+        data_path_port: if pools.is_some() {
+            full.data_path_port
+        } else {
+            None
+        },
         pools,
         networks: changes(&held.networks, &full.networks),
         services: changes(&held.services, &full.services),

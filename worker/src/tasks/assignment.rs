@@ -198,7 +198,11 @@ impl AssignedTask {
     /// Returns the user-specified MAC address, if any, of the interface for `attachments[link]`.
     pub fn mac_address(&self, link: usize) -> Option<MacAddress> {
         let network = &self.attachments.get(link)?.network;
-        let container_mac = self.spec.container.mac_address.filter(|_| link == 0);
+        let container_mac = if link == 0 {
+            self.spec.container.mac_address
+        } else {
+            None
+        };
         self.mac_addresses.get(network).copied().or(container_mac)
     }
 }

@@ -126,7 +126,7 @@ pub struct TaskMachine {
 impl TaskMachine {
     /// Creates the machine in the state that `origin` describes, and returns its first outputs.
     pub fn new(task: AssignedTask, origin: Origin, link: Connectivity, now: Instant) -> (Self, Vec<Output>) {
-        let restart_delay_until = Some(now + task.hold).filter(|_| !task.hold.is_zero());
+        let restart_delay_until = (!task.hold.is_zero()).then(|| now + task.hold);
         let mut machine = Self {
             desired: task.desired,
             restart_delay_until,
@@ -287,7 +287,7 @@ impl TaskMachine {
         if desired > self.desired {
             self.desired = desired;
         }
-        self.restart_delay_until = Some(now + hold).filter(|_| !hold.is_zero());
+        self.restart_delay_until = (!hold.is_zero()).then(|| now + hold);
         match self.phase {
             Phase::Ready => self.leave_ready(now),
             Phase::Deferred => self.create(now),

@@ -243,7 +243,9 @@ impl<R: TaskRuntime> TaskRunner<R> {
             .await;
         let is_probe = matches!(input, Input::Probed(_));
         let outputs = self.machine.handle(input, Instant::now());
-        if let Some(log) = self.machine.health_log().filter(|_| is_probe) {
+        if let Some(log) = self.machine.health_log()
+            && is_probe
+        {
             self.shared.board.post_health_log(&self.task.id, log);
         }
         if self.machine.is_over() {

@@ -141,9 +141,17 @@ pub fn container_spec(
         mounts: mounts(&files, task),
         volumes: volumes(&files, task),
         network: translate_network(*network),
-        network_of: shared.clone().filter(|_| *network == NetworkMode::Service),
-        pid_of: shared.clone().filter(|_| pid_service.is_some()),
-        ipc_of: shared.filter(|_| ipc_service.is_some()),
+        network_of: if *network == NetworkMode::Service {
+            shared.clone()
+        } else {
+            None
+        },
+        pid_of: if pid_service.is_some() {
+            shared.clone()
+        } else {
+            None
+        },
+        ipc_of: if ipc_service.is_some() { shared } else { None },
         addresses: addresses(task),
         limits: limits(container),
         cap_add: cap_add.clone(),
@@ -190,7 +198,10 @@ fn standalone_hostname(task: &AssignedTask) -> Option<String> {
         task.spec.container.network,
         NetworkMode::Networks | NetworkMode::None
     );
-    let layer = task.layer().filter(|_| has_own_network)?;
+    if !has_own_network {
+        return None;
+    }
+    let layer = task.layer()?;
     Some(layer.short().to_owned())
 }
 

@@ -94,7 +94,9 @@ pub(super) fn commit_image(
         .collect();
     let staging = Staging::begin(store)?;
     let new = add_layer(store, &staging, &recipe, &mut layers)?;
-    if let Some(step) = recipe.history.last_mut().filter(|_| recipe.changes.is_some()) {
+    if let Some(step) = recipe.history.last_mut()
+        && recipe.changes.is_some()
+    {
         step.layer = new;
     }
     let key = recipe.key.clone();
@@ -157,7 +159,7 @@ fn add_layer(
         upper: &upper,
         mount_parents: &recipe.mount_parents,
         mounted: &recipe.mounted,
-        max_mtime: recipe.created.filter(|_| recipe.clamp),
+        max_mtime: if recipe.clamp { recipe.created } else { None },
     };
     let layer = staging.dir().unique_path();
     let moved = recipe.consume.then(|| files.move_to(&layer)).transpose()?;
@@ -222,7 +224,9 @@ fn stage_documents(
         comment: recipe.history_comment.clone(),
         empty_layer: !step.layer,
     }));
-    if let Some(last) = history.last_mut().filter(|_| recipe.comment.is_some()) {
+    if let Some(last) = history.last_mut()
+        && recipe.comment.is_some()
+    {
         last.comment = recipe.comment;
     }
     let blob = ConfigBlob {

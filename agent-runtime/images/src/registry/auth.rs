@@ -279,7 +279,12 @@ impl TokenRequest<'_> {
                 .await
                 .map_err(AttemptError::permanent)?;
             let request = connection.http.request(method.clone(), url.clone());
-            let request = match (self.credential.filter(|_| shares_login(realm, &url)), &form) {
+            let credential = if shares_login(realm, &url) {
+                self.credential
+            } else {
+                None
+            };
+            let request = match (credential, &form) {
                 (Some(_), Some(form)) => request
                     .header(reqwest::header::CONTENT_TYPE, "application/x-www-form-urlencoded")
                     .body(form.clone()),
@@ -318,7 +323,7 @@ impl TokenRequest<'_> {
 
     fn with_query(&self, mut realm: Url) -> Url {
         let scopes = self.scope.split_whitespace().map(|scope| ("scope", scope));
-        let service = Some(("service", self.service)).filter(|_| !self.service.is_empty());
+        let service = (!self.service.is_empty()).then_some(("service", self.service));
         let account = self.credential.map(|login| ("account", login.username.as_str()));
         realm
             .query_pairs_mut()

@@ -66,8 +66,11 @@ impl RegistryClient {
 
     /// Tries a pull with each login and then without one, since registries refuse even public images to an expired login.
     async fn try_users(&self, request: &RegistryRequest<'_>) -> Result<Response, AttemptError> {
+        if request.access != Access::Pull {
+            return self.follow(request, &self.tokens).await;
+        }
         let (mut refused, mut first) = (Vec::new(), None::<AttemptError>);
-        for user in self.tokens.users().filter(|_| request.access == Access::Pull) {
+        for user in self.tokens.users() {
             match self.follow(request, user).await {
                 Err(error) if error.is_refusal() => {
                     first = Some(match first {
@@ -76,12 +79,13 @@ impl RegistryClient {
                     });
                     refused.push(user);
                 }
-                result => {
-                    refused
-                        .iter()
-                        .filter(|_| result.is_ok())
-                        .for_each(|user| user.supersede());
-                    return result.map_err(|error| first.filter(|_| !error.retryable).unwrap_or(error));
+                Err(error) if error.retryable => return Err(error),
+                Err(error) => return Err(first.unwrap_or(error)),
+                Ok(response) => {
+                    for user in refused {
+                        user.supersede();
+                    }
+                    return Ok(response);
                 }
             }
         }

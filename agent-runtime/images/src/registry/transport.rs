@@ -65,7 +65,10 @@ pub(super) async fn read_body(mut response: Response, limit: u64) -> io::Result<
 pub(super) fn redirect_target(method: &Method, url: &Url, response: &Response) -> Option<Url> {
     let is_redirect = matches!(response.status().as_u16(), 301 | 302 | 307 | 308)
         || (response.status() == StatusCode::SEE_OTHER && method.is_safe());
-    let location = response.headers().get(header::LOCATION).filter(|_| is_redirect)?;
+    if !is_redirect {
+        return None;
+    }
+    let location = response.headers().get(header::LOCATION)?;
     url.join(location.to_str().ok()?).ok()
 }
 

@@ -34,12 +34,14 @@ pub(super) fn accept_upgrade(
     ApiError,
 > {
     let requested = request.headers.get(http::header::UPGRADE);
-    let upgrade = request
-        .upgrade
-        .take()
-        .filter(|_| requested.is_some_and(|requested| requested == PROTOCOL));
-    let upgrade =
-        upgrade.ok_or_else(|| ApiError::bad_request(format!("expected the header Upgrade: {PROTOCOL}")))?;
+    let upgrade = match request.upgrade.take() {
+        Some(upgrade) if requested.is_some_and(|requested| requested == PROTOCOL) => upgrade,
+        _ => {
+            return Err(ApiError::bad_request(format!(
+                "expected the header Upgrade: {PROTOCOL}"
+            )));
+        }
+    };
     let connection = async {
         Some(Connection {
             io: TokioIo::new(upgrade.await.ok()?),

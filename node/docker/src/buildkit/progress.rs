@@ -74,7 +74,7 @@ impl Steps {
             error: String::new(),
         };
         update.vertexes.push(step.clone());
-        self.current = Some(step).filter(|_| !cached);
+        self.current = (!cached).then_some(step);
         update
     }
 

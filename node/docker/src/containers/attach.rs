@@ -131,14 +131,14 @@ async fn serve(
     }
     // A running container's session replays its own output.
     let has_log = replay && (request.flag("stdout") || request.flag("stderr")) && !(follow && task.is_ok());
-    let log: BoxStream<'static, io::Result<Bytes>> = match resolved.task_id().filter(|_| has_log) {
-        Some(last) => {
+    let log: BoxStream<'static, io::Result<Bytes>> = match resolved.task_id() {
+        Some(last) if has_log => {
             let format = (spec.tty || is_websocket, None);
             logs::byte_stream(&app, &request, (Of::Task(last), route), format)
                 .await?
                 .boxed()
         }
-        None => futures::stream::empty().boxed(),
+        _ => futures::stream::empty().boxed(),
     };
     if !follow {
         return Ok(session::replay_response(upgrade, log));
@@ -234,7 +234,7 @@ async fn connect(
     let options = v1::AttachOptions {
         stdin: options.stdin,
         replay,
-        size: size.filter(|_| options.tty),
+        size: if options.tty { size } else { None },
     };
     let (sender, program) = open(app, route, task, options).await?;
     let senders = &mut app.attachments.inner().senders;

@@ -105,10 +105,9 @@ impl CreateRequest {
             .id
             .trim_start_matches("sha256:")
             .starts_with(container.image.trim_start_matches("sha256:"));
-        if let Some(name) = image
-            .references
-            .first()
-            .filter(|_| is_id && !image.references.contains(&container.image))
+        if let Some(name) = image.references.first()
+            && is_id
+            && !image.references.contains(&container.image)
         {
             container.image.clone_from(name);
         }

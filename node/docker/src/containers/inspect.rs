@@ -75,9 +75,8 @@ pub(super) async fn image_of(app: &App, view: &ContainerView) -> Option<v1::Imag
         return Some(image);
     }
     // A task's digest may be that of an image index, which the node knows only by name.
-    find_image(app, &view.spec.image)
-        .await
-        .filter(|_| view.image_id().is_none())
+    let image = find_image(app, &view.spec.image).await?;
+    view.image_id().is_none().then_some(image)
 }
 
 /// Returns the image with this name, id or digest, if it is on this node.

@@ -35,9 +35,12 @@ pub(super) async fn check_targets(app: &App, container: &v1::OwnContainer) -> Re
         .service
         .as_ref()
         .and_then(|service| service.spec.as_ref());
-    let Some(spec) = spec.filter(|_| container.phase() != v1::ContainerPhase::Running) else {
+    let Some(spec) = spec else {
         return Ok(());
     };
+    if container.phase() == v1::ContainerPhase::Running {
+        return Ok(());
+    }
     let uses = spec.task.iter().flat_map(|task| &task.networks);
     let links: Vec<_> = uses
         .filter(|used| used.network == NETWORK)

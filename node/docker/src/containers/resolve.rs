@@ -222,9 +222,9 @@ impl ResolvedContainer {
             Self::Local(local) => local.state() <= v1::TaskState::Running && local.pid.is_some(),
             Self::Standalone(_) | Self::Task(_) => self.task().filter(running).is_some(),
         };
-        match self.task_id().filter(|_| runs) {
-            Some(task) => Ok(task),
-            None => Err(ApiError::new(
+        match self.task_id() {
+            Some(task) if runs => Ok(task),
+            _ => Err(ApiError::new(
                 StatusCode::CONFLICT,
                 format!("container {} is not running", self.id()),
             )),
@@ -274,8 +274,8 @@ fn choose(mut containers: Vec<v1::Container>, reference: &str) -> Result<v1::Con
     let needle = reference.trim_start_matches('/');
     let named = containers.iter().filter(|container| {
         let name = local_name(container);
-        let slot = name.rsplit_once('.').filter(|_| container.own.is_empty());
-        name == needle || slot.is_some_and(|(slot, _)| slot == needle)
+        let slot = name.rsplit_once('.');
+        name == needle || (container.own.is_empty() && slot.is_some_and(|(slot, _)| slot == needle))
     });
     if let Some(latest) = named.max_by_key(|container| (container.pid.is_some(), container.created_at)) {
         return Ok(latest.clone());

@@ -320,7 +320,7 @@ pub(crate) fn ended_container(response: &v1::GetTaskResponse) -> v1::Container {
         slot: task.slot,
         image: summary.image,
         created_at: task.meta.unwrap_or_default().created_at,
-        pid: status.pid.filter(|_| !has_ended),
+        pid: if has_ended { None } else { status.pid },
         exit_code: status.exit_code,
         started_at: status.wall,
         finished_at: if has_ended { status.wall } else { 0 },

@@ -98,7 +98,7 @@ impl Scanner {
         }
         let line = std::mem::take(&mut self.line);
         let text = String::from_utf8_lossy(&line);
-        let whole = Some(text.trim()).filter(|_| line.len() < MAX_LINE);
+        let whole = (line.len() < MAX_LINE).then(|| text.trim());
         match (self.state, text.split_once(':').map(|(name, _)| name)) {
             (State::RequestLine, _) if whole == Some("") => Some(State::RequestLine),
             (State::RequestLine, _) => Some(State::Headers(Framing::Length(0))),

@@ -142,7 +142,10 @@ fn parse_time(text: &str) -> Result<Option<i64>, ApiError> {
 
 /// Returns the ID and exit code of the command in an `exec_die` event.
 fn exec_exit(event: &NodeEvent) -> Option<(&str, i32)> {
-    let attributes = Some(&event.attributes).filter(|_| event.action == "exec_die")?;
+    if event.action != "exec_die" {
+        return None;
+    }
+    let attributes = &event.attributes;
     Some((
         attributes.get("execID")?,
         attributes.get("exitCode")?.parse().ok()?,

@@ -86,6 +86,10 @@ impl NetStatus {
         });
         // The tunnel and the mesh usually share a path, so report each node once.
         let degraded = BTreeSet::from_iter(self.degraded.iter().map(|(node, defect)| (node.ip(), *defect)));
+        let translated = match topology.translated {
+            Some(address) if self.blocked_paths().next().is_some() => Some(address_problem(address)),
+            _ => None,
+        };
         unreachable
             .take(MAX_LISTED_PATHS)
             .chain(
@@ -94,12 +98,7 @@ impl NetStatus {
                     .take(MAX_LISTED_PATHS),
             )
             .chain(degraded.into_iter().map(degraded_problem).take(MAX_LISTED_PATHS))
-            .chain(
-                topology
-                    .translated
-                    .filter(|_| self.blocked_paths().next().is_some())
-                    .map(address_problem),
-            )
+            .chain(translated)
             .collect()
     }
 }

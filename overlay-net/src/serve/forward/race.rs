@@ -154,7 +154,7 @@ mod tests {
     /// of the resolver whose answer is used, the elapsed milliseconds, and the resolvers that lagged.
     fn run(resolvers: &[(u64, u8)], first_lag: Option<Lag>) -> (Option<u8>, u128, Vec<(usize, Lag)>) {
         let start = Instant::now();
-        let lags = (0..resolvers.len()).map(|index| first_lag.filter(|_| index == 0));
+        let lags = (0..resolvers.len()).map(|index| if index == 0 { first_lag } else { None });
         let (mut race, mut now) = (Race::new(lags.collect(), start), start);
         let mut answers = std::collections::BTreeSet::new();
         loop {

@@ -67,7 +67,11 @@ impl Records {
         };
         // If the path is now on a network file system, forget its old mark: it no longer pins tasks to this
         // node.
-        let previous = old.filter(|_| !(probe.exists && probe.on_network));
+        let previous = if probe.exists && probe.on_network {
+            None
+        } else {
+            old
+        };
         let new = Record {
             exists: probe.exists,
             mark: previous.map_or(mark, |old| old.mark.max(mark)),

@@ -97,7 +97,9 @@ async fn fetch_images(context: &MirrorContext, images: watch::Receiver<BTreeMap<
     let mut fetched = BTreeMap::new();
     loop {
         let wanted = images.borrow().clone();
-        if let Some(storage) = context.storage.get().filter(|_| wanted != fetched) {
+        if let Some(storage) = context.storage.get()
+            && wanted != fetched
+        {
             match storage.fetch_images(&context.runtime, wanted.clone()).await {
                 Ok(()) => fetched = wanted,
                 Err(error) => tracing::warn!(error, "cannot fetch the images for a mirror's standby"),
@@ -196,10 +198,10 @@ impl Agent {
 
     /// Returns the confirmed record if it lists the copy that is on this node's disk.
     fn own(&self) -> Option<Known> {
-        let (mirror, node) = (
-            self.record.clone().filter(|_| self.response.is_confirmed)?,
-            self.context.node.clone(),
-        );
+        if !self.response.is_confirmed {
+            return None;
+        }
+        let (mirror, node) = (self.record.clone()?, self.context.node.clone());
         let added = mirror.copy_on(&node)?.added;
         let is_same = self.known.borrow().as_ref().is_none_or(|it| {
             it.mirror.id == mirror.id && it.mirror.copy_on(&it.node).is_some_and(|it| it.added == added)
@@ -374,11 +376,10 @@ impl Agent {
                 resource.allocated()
             },
             used_percent: serving.used_percent.unwrap_or(old.used_percent),
-            progress: serving
-                .progress
-                .or(status.and_then(|it| it.progress))
-                .filter(|_| is_primary)
-                .map(|it| it - it % PROGRESS_STEP),
+            progress: match serving.progress.or(status.and_then(|it| it.progress)) {
+                Some(it) if is_primary => Some(it - it % PROGRESS_STEP),
+                _ => None,
+            },
             fault: if serving.fault.is_empty() {
                 &self.fault
             } else {

@@ -299,12 +299,13 @@ impl Volume<'_> {
         self.discard_staged().await?;
         // The files that a restore has replaced become a plain volume, as they do without a mirror.
         for name in site::entries(root.clone()).await {
-            if let Some(time) = name.strip_prefix("data.before-").filter(|_| {
-                self.context
+            if let Some(time) = name.strip_prefix("data.before-")
+                && self
+                    .context
                     .storage
                     .get()
                     .is_some_and(|it| !it.data_jobs.uses(&self.site.name))
-            }) {
+            {
                 let kept = self
                     .site
                     .runtime

@@ -14,7 +14,9 @@ impl DataSource {
         let description = &self.description;
         let mut options = description.options.clone();
         // Backups of earlier releases have only the folder.
-        if let Some(dir) = description.bound_dir.as_deref().filter(|_| options.is_empty()) {
+        if let Some(dir) = description.bound_dir.as_deref()
+            && options.is_empty()
+        {
             let plain = [("type", "none"), ("o", "bind"), ("device", dir)];
             options.extend(plain.map(|(key, value)| (key.to_owned(), value.to_owned())));
         }
@@ -73,10 +75,8 @@ impl NodeData {
         let kept = volumes.install(operation, suffix("before", time)).await?;
         for Destination { name, is_project, .. } in destinations {
             self.ledger.adopt(&name, ids.get(&name).cloned()).await?;
-            if let Some(worker) = self
-                .worker
-                .as_ref()
-                .filter(|_| DataName::parse(&name).is_folder())
+            if let Some(worker) = self.worker.as_ref()
+                && DataName::parse(&name).is_folder()
             {
                 let action = if is_project { Action::Claim } else { Action::Hold };
                 worker.storage.host_paths.inspect(vec![name], action).await?;
@@ -125,10 +125,8 @@ impl NodeData {
         }
         for name in names {
             self.ledger.release(&name).await?;
-            if let Some(worker) = self
-                .worker
-                .as_ref()
-                .filter(|_| DataName::parse(&name).is_folder())
+            if let Some(worker) = self.worker.as_ref()
+                && DataName::parse(&name).is_folder()
             {
                 worker.storage.host_paths.forget(&name).await?;
             }

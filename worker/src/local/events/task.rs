@@ -164,7 +164,9 @@ impl TaskEvents {
             HealthStatus::Unhealthy => Some("health_status: unhealthy"),
         };
         let has_changed = run.health.replace(health).is_some_and(|old| old != health);
-        if let Some(action) = action.filter(|_| has_changed) {
+        if let Some(action) = action
+            && has_changed
+        {
             self.events.container(container, action, &[]);
         }
     }

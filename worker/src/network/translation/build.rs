@@ -229,9 +229,12 @@ impl NetworkLayout {
             draining,
         }));
         if !draining {
+            let scope = (network, NameKind::Service, Phase::Serving);
             let names = self.tasks_names().chain(self.slot_names(&endpoint.slot));
-            let names = names.chain(self.vip_names().filter(|_| self.vip.is_none()));
-            entries.extend(self.records((network, NameKind::Service, Phase::Serving), names, &addresses));
+            entries.extend(self.records(scope, names, &addresses));
+            if self.vip.is_none() {
+                entries.extend(self.records(scope, self.vip_names(), &addresses));
+            }
         }
     }
 
@@ -352,8 +355,11 @@ fn target_port(port: &PublishedPort, endpoint: &TableEndpoint) -> Option<u16> {
     let renumbered =
         |task_port: &&PublishedPort| (task_port.protocol, task_port.target) == (port.protocol, port.target);
     let found = task_port.iter().find(same).or_else(|| {
-        let mut others = task_port.iter().filter(|_| port.mode == PortMode::Ingress);
-        others.find(renumbered)
+        if port.mode == PortMode::Ingress {
+            task_port.iter().find(renumbered)
+        } else {
+            None
+        }
     });
     found.map(|task_port| task_port.target)
 }

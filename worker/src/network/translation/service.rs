@@ -244,8 +244,11 @@ fn set_member<T: Ord + Clone>(set: &mut OrdSet<T>, member: T, present: bool) {
 
 /// Returns a group that only has DNS records, or `None` if there are none.
 pub(super) fn names_only(scope: Option<NetworkId>, records: &Records) -> Option<Group> {
+    if records.is_empty() {
+        return None;
+    }
     Some(Group {
-        network: scope.filter(|_| !records.is_empty())?,
+        network: scope?,
         vip: Addresses::default(),
         backends: OrdSet::new(),
         draining: OrdSet::new(),

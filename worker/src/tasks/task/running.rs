@@ -36,7 +36,12 @@ impl TaskMachine {
                 &self.image.shell,
             ),
         };
-        let verdict = match self.report.reason.filter(|_| self.task.keeps_files()) {
+        let reason = if self.task.keeps_files() {
+            self.report.reason
+        } else {
+            None
+        };
+        let verdict = match reason {
             Some(TaskReason::CheckFailing) => HealthStatus::Unhealthy,
             reason if self.was_running && reason != Some(TaskReason::CheckPending) => HealthStatus::Healthy,
             _ => HealthStatus::Starting,
@@ -52,7 +57,9 @@ impl TaskMachine {
         }
         let started = self.started.unwrap_or(now);
         self.health = plan.map(|plan| Health::new(plan, started, verdict, now));
-        if let Some(health) = self.health.as_mut().filter(|_| self.paused) {
+        if let Some(health) = self.health.as_mut()
+            && self.paused
+        {
             health.pause();
         }
         self.report_up();
@@ -128,7 +135,9 @@ impl TaskMachine {
         let after = health.handle(probe, now);
         if after == HealthStatus::Unhealthy && self.task.layer().is_none() {
             let mut error = describe_unhealthy(health.last_output());
-            if let Some(started) = self.started.filter(|_| !self.was_running) {
+            if let Some(started) = self.started
+                && !self.was_running
+            {
                 let seconds = now.saturating_duration_since(started).as_secs();
                 error += &format!(
                     " (never healthy in the {seconds} s since its start; if it needs longer, raise the health check's start_period)"

@@ -128,8 +128,10 @@ pub(super) fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<Stri
 /// Returns the name of an anonymous volume. One that outlives its container is named after its path instead of its index.
 fn anonymous_name(id: &ContainerId, task: &AssignedTask, index: usize, target: &str) -> String {
     let kept = model::kept_files::volume(&task.service, &task.slot, &task.spec.container, target);
-    kept.filter(|_| task.keeps_files())
-        .unwrap_or_else(|| model::anonymous_volume(id.as_str(), index))
+    match kept {
+        Some(name) if task.keeps_files() => name,
+        _ => model::anonymous_volume(id.as_str(), index),
+    }
 }
 
 pub(super) fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
@@ -142,7 +144,9 @@ pub(super) fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
         .collect();
     // Shared memory of the host or of another container cannot be resized.
     let has_private_shm = container.ipc == IpcMode::Private && container.ipc_service.is_none();
-    if let Some(size) = container.shm_size.filter(|_| has_private_shm) {
+    if let Some(size) = container.shm_size
+        && has_private_shm
+    {
         mounts.push(Mount {
             kind: MountKind::Tmpfs,
             source: String::new(),

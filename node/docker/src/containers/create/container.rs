@@ -92,9 +92,10 @@ pub(super) fn read(
             .map(verify::extra_host)
             .collect::<Result<_, _>>()?,
         mounts,
-        shm_size: shm_size
-            .filter(|_| !mounts_shm)
-            .map(|size| Bytes(size.unsigned_abs())),
+        shm_size: match shm_size {
+            Some(size) if !mounts_shm => Some(Bytes(size.unsigned_abs())),
+            _ => None,
+        },
         read_only: host.take("ReadonlyRootfs")?,
         init: host.take("Init")?,
         log: options::log(&document.host["LogConfig"])?,
@@ -174,7 +175,9 @@ fn stop_grace(seconds: i64) -> Duration {
 
 /// Applies the container's `Shell` to a health check.
 fn with_shell(mut check: HealthCheck, shell: &Value) -> HealthCheck {
-    if let Some(HealthTest::CmdShell(line)) = check.test.as_ref().filter(|_| !is_empty(shell)) {
+    if let Some(HealthTest::CmdShell(line)) = check.test.as_ref()
+        && !is_empty(shell)
+    {
         let words = texts(shell).chain([line.as_str()]).map(str::to_owned);
         check.test = Some(HealthTest::Cmd(words.collect()));
     }

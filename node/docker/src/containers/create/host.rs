@@ -79,8 +79,11 @@ fn add_port(ports: &mut Vec<PublishedPort>, port: PublishedPort) {
         host_ip: port.host_ip.filter(|address| !address.is_unspecified()),
         ..port
     };
-    let same = ports.iter_mut().find(|other| on_all(**other) == on_all(port));
-    match same.filter(|_| port.published != 0) {
+    if port.published == 0 {
+        ports.push(port);
+        return;
+    }
+    match ports.iter_mut().find(|other| on_all(**other) == on_all(port)) {
         Some(other) if *other == port => {}
         Some(other) => other.host_ip = None,
         None => ports.push(port),

@@ -91,7 +91,9 @@ fn apply_version(document: &mut Document, version: (u32, u32)) -> Result<(), Api
     if version < (1, 43) {
         remove(host, "Annotations");
     }
-    if let Some(health) = config.get_mut("Healthcheck").filter(|_| version < (1, 44)) {
+    if let Some(health) = config.get_mut("Healthcheck")
+        && version < (1, 44)
+    {
         remove(health, "StartInterval");
     }
     let networks: Vec<&str> = keys(endpoints).map(String::as_str).collect();

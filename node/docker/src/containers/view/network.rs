@@ -75,11 +75,17 @@ pub(super) fn assigned_endpoints(
     let uses = origin.uses.into_iter().flat_map(NetworkUse::try_from);
     let attachments = origin.attachments.into_iter().flat_map(Attachment::try_from);
     let (uses, attachments): (Vec<_>, Vec<_>) = (uses.collect(), attachments.collect());
-    let short_name = name_in_stack(&local.service_name, &origin.stack_name).filter(|_| !uses.is_empty());
+    let short_name = if uses.is_empty() {
+        None
+    } else {
+        name_in_stack(&local.service_name, &origin.stack_name)
+    };
     let mut endpoints = Vec::new();
     for (index, mut settings) in effective_uses(spec.network, uses).into_iter().enumerate() {
         settings.aliases = unique(settings.aliases.into_iter().chain(short_name.map(str::to_owned)));
-        settings.mac_address = settings.mac_address.or(spec.mac_address.filter(|_| index == 0));
+        if index == 0 {
+            settings.mac_address = settings.mac_address.or(spec.mac_address);
+        }
         let summary = match attachments.get(index) {
             Some(held) => networks.iter().find(|it| it.network.id == held.network),
             // A task that has ended has released its attachments.
@@ -254,7 +260,11 @@ impl ContainerView {
     fn addressing(&self, endpoint: &EndpointView) -> Value {
         let is_attached = self.is_up() && !endpoint.id.is_empty();
         let of_family = |is_v6: bool| {
-            let found = endpoint.cidr(is_v6).split_once('/').filter(|_| is_attached);
+            let found = if is_attached {
+                endpoint.cidr(is_v6).split_once('/')
+            } else {
+                None
+            };
             let (address, length) = found.unwrap_or_default();
             let subnet = found.and_then(|_| endpoint.cidr(is_v6).parse().ok());
             let gateway = subnet.and_then(|subnet| gateway_of(subnet, &endpoint.gateways));
@@ -293,7 +303,11 @@ impl EndpointView {
             endpoint.addresses = cidr_addresses(addresses, network);
             endpoint.gateways = summary.gateways();
             // An ipvlan interface has the MAC address of its parent.
-            let mac = MacAddress::derived(addresses).filter(|_| network.spec.driver != NetworkDriver::Ipvlan);
+            let mac = if network.spec.driver == NetworkDriver::Ipvlan {
+                None
+            } else {
+                MacAddress::derived(addresses)
+            };
             endpoint.default_mac = mac.map(|mac| mac.to_string());
             endpoint.carries_links = is_links_network(&network.spec);
         }
