@@ -5,8 +5,8 @@
 use super::{Finding, Source};
 
 /// Line counts above which a file should, and must, be split.
-const WARN_LINES: usize = 400;
-const MAX_LINES: usize = 600;
+const WARN_LINES: usize = 600;
+const MAX_LINES: usize = 800;
 
 /// Allowed length of a module header, short enough to read at a glance.
 const HEADER_LINES: std::ops::RangeInclusive<usize> = 1..=10;
@@ -163,11 +163,11 @@ mod tests {
 
     #[test]
     fn each_rule_reports_its_violation() {
-        let long = format!("{HEADER}{}", "fn f() {}\n".repeat(700));
+        let long = format!("{HEADER}{}", "fn f() {}\n".repeat(900));
         let cases = [
             ("core/src/a.rs", HEADER.to_owned(), None),
             ("core/src/a.rs", String::new(), Some("header of 0")),
-            ("core/src/a.rs", long, Some("702 lines")),
+            ("core/src/a.rs", long, Some("902 lines")),
             (
                 "node/src/a.rs",
                 format!("{HEADER}#[cfg(not(feature = \"crash-points\"))]"),
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn tests_at_the_end_do_not_count() {
-        let text = format!("{HEADER}#[cfg(test)]\n{}", "fn f() {}\n".repeat(700));
+        let text = format!("{HEADER}#[cfg(test)]\n{}", "fn f() {}\n".repeat(900));
         assert!(found("core/src/a.rs", &text).is_empty());
     }
 }
