@@ -131,7 +131,8 @@ impl Plugins {
 
     /// Finds a volume plugin, and activates it unless it is active.
     pub(crate) async fn driver(&self, name: &str) -> Result<Driver, PluginError> {
-        let (plugins, plugin) = (self.clone(), name.to_owned());
+        let plugins = self.clone();
+        let plugin = name.to_owned();
         let endpoint = blocking(move || plugins.find(&plugin)).await;
         let not_found = || PluginError::NotFound {
             plugin: name.to_owned(),

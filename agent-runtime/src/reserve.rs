@@ -119,7 +119,8 @@ impl NodeReserve {
     }
 
     fn setting_problem(&self, host_memory: u64) -> Option<HostProblem> {
-        let (found, max) = (self.reserved_memory?, sizes::max_memory_reserve(host_memory));
+        let found = self.reserved_memory?;
+        let max = sizes::max_memory_reserve(host_memory);
         (found > max).then(|| HostProblem {
             description: format!(
                 "the default memory reserve applies: expected a reserved-memory of at most {}MiB, three quarters \

@@ -189,7 +189,8 @@ struct GroupEntry<'a> {
 fn passwd_entries(file: &[u8]) -> impl Iterator<Item = PasswdEntry<'_>> {
     lines(file).filter_map(|line| {
         let mut fields = line.split(':');
-        let (name, _password) = (fields.next()?, fields.next()?);
+        let name = fields.next()?;
+        let _password = fields.next()?;
         let uid = parse_id(fields.next()?).ok().flatten()?;
         let gid = parse_id(fields.next()?).ok().flatten()?;
         let home = fields.nth(1).unwrap_or("");
@@ -200,7 +201,8 @@ fn passwd_entries(file: &[u8]) -> impl Iterator<Item = PasswdEntry<'_>> {
 fn group_entries(file: &[u8]) -> impl Iterator<Item = GroupEntry<'_>> {
     lines(file).filter_map(|line| {
         let mut fields = line.split(':');
-        let (name, _password) = (fields.next()?, fields.next()?);
+        let name = fields.next()?;
+        let _password = fields.next()?;
         let gid = parse_id(fields.next()?).ok().flatten()?;
         let members = fields.next().unwrap_or("");
         Some(GroupEntry { name, gid, members })

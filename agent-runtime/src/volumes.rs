@@ -314,8 +314,10 @@ impl Volumes {
         {
             return self.populate_subpath((name, Path::new(".")), lowers, path).await;
         }
-        let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
-        let (lowers, path) = (lowers.to_vec(), path.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let name = name.to_owned();
+        let lowers = lowers.to_vec();
+        let path = path.to_owned();
         let work = move || shared.populate(&name, &lowers, &path);
         blocking(work)
             .await
@@ -329,7 +331,8 @@ impl Volumes {
     /// Fails if the path is not a directory, or on a disk error. No volume is created then.
     pub async fn seed(&self, name: &str, spec: VolumeSpec, source: SeedSource) -> Result<(), PopulateError> {
         check_name(name)?;
-        let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let name = name.to_owned();
         blocking(move || shared.seed(&name, spec, &source))
             .await
             .unwrap_or(Err(PopulateError::Volume(VolumeError::Stopped)))
@@ -341,7 +344,8 @@ impl Volumes {
         work: impl FnOnce(&Shared, &str) -> Result<T, VolumeError> + Send + 'static,
     ) -> Result<T, VolumeError> {
         check_name(name)?;
-        let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let name = name.to_owned();
         blocking(move || work(&shared, &name))
             .await
             .unwrap_or(Err(VolumeError::Stopped))
@@ -405,7 +409,8 @@ impl Shared {
         disk: impl Fn(DiskError) -> E,
         fill: impl FnOnce(&Path, &mut VolumeRecord) -> Result<(), E>,
     ) -> Result<Volume, E> {
-        let (temp_dir, final_dir) = (self.dir.join(format!("{TEMP_PREFIX}{name}")), self.dir.join(name));
+        let temp_dir = self.dir.join(format!("{TEMP_PREFIX}{name}"));
+        let final_dir = self.dir.join(name);
         let data = temp_dir.join("_data");
         remove_tree(&temp_dir).map_err(&disk)?;
         let publish = |record: &VolumeRecord| {
@@ -503,7 +508,8 @@ impl Shared {
 
     fn set_kept(&self, name: &str, keep: bool) -> Result<(), VolumeError> {
         let _guard = self.lock();
-        let (directory, name) = (self.dir.join(name), name.to_owned());
+        let directory = self.dir.join(name);
+        let name = name.to_owned();
         if !directory.is_dir() {
             return Err(VolumeError::NotFound { name });
         }

@@ -228,7 +228,8 @@ fn audit_table(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
 
 /// Converts the dotted path of a request's string field to field numbers.
 fn field_numbers(method: &MethodDescriptor, path: &str) -> Option<Vec<u32>> {
-    let (mut kind, mut numbers) = (prost_reflect::Kind::Message(method.input()), Vec::new());
+    let mut kind = prost_reflect::Kind::Message(method.input());
+    let mut numbers = Vec::new();
     for name in path.split('.') {
         let field = kind.as_message()?.get_field_by_name(name)?;
         numbers.push(field.number());

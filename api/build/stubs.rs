@@ -15,7 +15,9 @@ impl ServiceGenerator for StubGenerator {
 }
 
 fn client(service: &Service) -> String {
-    let (name, module, docs) = (&service.name, snake_case(&service.name), docs(&service.comments));
+    let name = &service.name;
+    let module = snake_case(&service.name);
+    let docs = docs(&service.comments);
     let methods: String = service
         .methods
         .iter()
@@ -52,8 +54,11 @@ fn client(service: &Service) -> String {
 }
 
 fn client_method(service: &Service, method: &Method) -> String {
-    let (name, docs, path) = (&method.name, docs(&method.comments), path(service, method));
-    let (input, output) = (rust_type(&method.input_type), rust_type(&method.output_type));
+    let name = &method.name;
+    let docs = docs(&method.comments);
+    let path = path(service, method);
+    let input = rust_type(&method.input_type);
+    let output = rust_type(&method.output_type);
     let (parameter, request) = match method.client_streaming {
         true => (
             format!("IntoStreamingRequest<Message = {input}>"),
@@ -75,7 +80,9 @@ fn client_method(service: &Service, method: &Method) -> String {
 }
 
 fn server(service: &Service) -> String {
-    let (name, module, docs) = (&service.name, snake_case(&service.name), docs(&service.comments));
+    let name = &service.name;
+    let module = snake_case(&service.name);
+    let docs = docs(&service.comments);
     let full_name = format!("{}.{}", service.package, service.proto_name);
     let handlers: String = service.methods.iter().map(handler).collect();
     let routes: String = service.methods.iter().map(|it| route(service, it)).collect();
@@ -114,8 +121,10 @@ fn server(service: &Service) -> String {
 
 /// Returns the method's declaration in the server's trait.
 fn handler(method: &Method) -> String {
-    let (name, docs) = (&method.name, docs(&method.comments));
-    let (mut input, mut output) = (rust_type(&method.input_type), rust_type(&method.output_type));
+    let name = &method.name;
+    let docs = docs(&method.comments);
+    let mut input = rust_type(&method.input_type);
+    let mut output = rust_type(&method.output_type);
     let mut stream = String::new();
     if method.client_streaming {
         input = format!("tonic::Streaming<{input}>");
@@ -137,8 +146,10 @@ fn handler(method: &Method) -> String {
 
 /// Returns the match arm that calls the method's handler.
 fn route(service: &Service, method: &Method) -> String {
-    let (name, path) = (&method.name, path(service, method));
-    let (input, output) = (rust_type(&method.input_type), rust_type(&method.output_type));
+    let name = &method.name;
+    let path = path(service, method);
+    let input = rust_type(&method.input_type);
+    let output = rust_type(&method.output_type);
     let receive = if method.client_streaming {
         "receive_many"
     } else {

@@ -71,7 +71,8 @@ impl DockerConfig {
             "" => Map::new(),
             // Report only the position: the error text could quote a password.
             text => serde_json::from_str(text).map_err(|error| {
-                let (line, column) = (error.line(), error.column());
+                let line = error.line();
+                let column = error.column();
                 anyhow!(
                     "{} is not valid JSON: line {line}, column {column}",
                     path.display()

@@ -55,12 +55,14 @@ fn format_size(bytes: u64, base: u64, units: [&str; 7], significant: u32) -> Str
         divisor *= base;
         unit += 1;
     }
-    let (whole, rest) = (bytes / divisor, bytes % divisor);
+    let whole = bytes / divisor;
+    let rest = bytes % divisor;
     let digits = significant.saturating_sub(whole.checked_ilog10().unwrap_or(0) + 1);
     let scale = 10_u128.pow(digits);
     let rounded = (u128::from(rest) * scale + u128::from(divisor) / 2) / u128::from(divisor);
     let total = u128::from(whole) * scale + rounded;
-    let (whole, fraction) = (total / scale, total % scale);
+    let whole = total / scale;
+    let fraction = total % scale;
     let text = if digits == 0 {
         whole.to_string()
     } else {

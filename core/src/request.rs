@@ -404,7 +404,8 @@ pub fn plan(
     automation::wake_for_sidecars(&mut tx);
     lifecycle::finish_scaling(&mut tx);
     ended_backups::record(&mut tx);
-    let (version, after) = (tx.version, tx.view.clone());
+    let version = tx.version;
+    let after = tx.view.clone();
     let changes = tx.finish();
     format::check(&changes, version)?;
     if let Some(known) = gate.client_format {

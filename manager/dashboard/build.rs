@@ -21,10 +21,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
         encoder.write_all(&content)?;
         fs::write(out.join(format!("{index}.gz")), encoder.finish()?)?;
-        let (path, etag) = (
-            Path::new("/").join(file.strip_prefix("web")?),
-            format!("W/\"{:.22}\"", digest(&content)),
-        );
+        let path = Path::new("/").join(file.strip_prefix("web")?);
+        let etag = format!("W/\"{:.22}\"", digest(&content));
         writeln!(
             table,
             "Asset {{ path: {path:?}, etag: {etag:?}, gzip: include_bytes!(\"{index}.gz\") }},"

@@ -63,7 +63,8 @@ pub(crate) struct AuditLog {
 impl AuditLog {
     /// Starts the writer and the replication. Both end when the last clone is dropped.
     pub(crate) fn start(dir: PathBuf, member: AuditMember) -> io::Result<Self> {
-        let (member, (copies, queue)) = (Arc::new(member), mpsc::channel(QUEUE_LEN));
+        let member = Arc::new(member);
+        let (copies, queue) = mpsc::channel(QUEUE_LEN);
         tokio::spawn(service::replicate(Arc::clone(&member), queue));
         let refusals = Arc::new(Mutex::new((Instant::now(), BTreeMap::new())));
         Ok(Self {

@@ -181,7 +181,8 @@ pub async fn bootstrap(config: BootstrapConfig) -> Result<BootstrappedCluster, B
     let pools = config.pools.choose(&config.routes, random_bits()?)?;
 
     let mut ids = IdGen::new(rand::random());
-    let (cluster, node) = (ClusterId::mint(&mut ids), NodeId::mint(&mut ids));
+    let cluster = ClusterId::mint(&mut ids);
+    let node = NodeId::mint(&mut ids);
     let identity = Identity::node(cluster.clone(), node.clone(), Role::Manager);
     let spec = ClusterSpec {
         pools: pools.clone(),
@@ -234,7 +235,8 @@ async fn first_credentials(
     spec: &ClusterSpec,
     identity: &Identity,
 ) -> Result<(Credentials, Option<Root>), BootstrapError> {
-    let (key, now) = (NewKey::generate()?, wall_now());
+    let key = NewKey::generate()?;
+    let now = wall_now();
     let cas = &spec.external_cas;
     if cas.is_empty() {
         let root = Root::generate(&identity.cluster, now)?;

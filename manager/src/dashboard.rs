@@ -34,7 +34,8 @@ pub(crate) struct TokenAuthenticator {
 impl Authenticator for TokenAuthenticator {
     async fn authenticate(&self, token: &str) -> Result<Grant, Box<Details>> {
         let Self { guard, handle } = self.clone();
-        let (peer, mut identity) = (guard.authenticate(token).await?, Extensions::new());
+        let peer = guard.authenticate(token).await?;
+        let mut identity = Extensions::new();
         identity.insert(peer.clone());
         let ended = Box::pin(async move {
             tokio::select! {
@@ -68,7 +69,8 @@ pub(crate) async fn serve_proxy(dashboard: Dashboard, handle: DriverHandle, sock
 
 async fn listen(dashboard: &Dashboard, socket: &Path) -> io::Result<Infallible> {
     drop(fs::remove_file(socket));
-    let (listener, mut requests) = (UnixListener::bind(socket)?, JoinSet::new());
+    let listener = UnixListener::bind(socket)?;
+    let mut requests = JoinSet::new();
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
     chown(socket, Some(PROXY_USER), None)?;
     let (dashboard, _sockets) = dashboard.scoped();

@@ -48,7 +48,8 @@ pub(crate) struct DedicatedRuntime {
 impl DedicatedRuntime {
     /// Starts one thread with Raft's priority.
     pub(crate) fn for_raft(name: &str) -> io::Result<Self> {
-        let (priority, runtime) = (Priority::current(), Self::start(name, 1)?);
+        let priority = Priority::current();
+        let runtime = Self::start(name, 1)?;
         runtime.handle.spawn(async move { priority.for_raft().apply() });
         Ok(runtime)
     }

@@ -112,8 +112,8 @@ mod tests {
             established: true,
             sole_voter: true,
         };
-        let ((leader, receiver), (sender, mut events)) =
-            (watch::channel(state(1)), mpsc::unbounded_channel());
+        let (leader, receiver) = watch::channel(state(1));
+        let (sender, mut events) = mpsc::unbounded_channel();
         let metrics = ManagerMetrics::default();
         let supervisor = tokio::spawn(run(
             receiver,

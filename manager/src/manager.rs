@@ -271,7 +271,8 @@ impl Manager {
 
     /// Serves the dashboard to this node's proxy on a Unix socket, whenever the cluster has a dashboard host.
     pub fn serve_dashboard(&mut self, socket: PathBuf) {
-        let (dashboard, handle) = (self.dashboard.clone(), self.handle().clone());
+        let dashboard = self.dashboard.clone();
+        let handle = self.handle().clone();
         self.tasks
             .spawn(crate::dashboard::serve_proxy(dashboard, handle, socket));
     }
@@ -371,7 +372,8 @@ impl Manager {
 
 /// Opens the data directory on a blocking thread, since it syncs and may replay a log.
 async fn open_blocking(config: &ManagerConfig, cluster: &ClusterId) -> Result<OpenedMember, StartError> {
-    let (dir, credentials) = (config.dir.clone(), config.credentials.clone());
+    let dir = config.dir.clone();
+    let credentials = config.credentials.clone();
     let cluster = cluster.clone();
     match tokio::task::spawn_blocking(move || open(&dir, &credentials, &cluster)).await {
         Ok(opened) => opened,
@@ -539,7 +541,8 @@ impl Components {
             stopping: self.streams_shutdown.clone(),
             stopped: self.peers_shutdown.clone(),
         };
-        let (handle, addresses) = (self.handle.clone(), self.addresses.clone());
+        let handle = self.handle.clone();
+        let addresses = self.addresses.clone();
         let leader = LeaderRouter::new(
             self.raft_id,
             handle.clone(),

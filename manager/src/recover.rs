@@ -121,7 +121,8 @@ fn build_recovered_state(
     wall: WallTime,
 ) -> Result<RecoveredState, RecoverError> {
     let restored = restore(disk, &[], &ProtobufCodec)?;
-    let (mut index, mut term) = (0, restored.hard_state.term);
+    let mut index = 0;
+    let mut term = restored.hard_state.term;
     let mut store = Store::new();
     if let Some(snapshot) = restored.snapshot {
         (index, store) = (snapshot.index, snapshot.store);
@@ -135,7 +136,8 @@ fn build_recovered_state(
     let epoch = store.view().epoch() + 1;
     cluster.status.epoch = epoch;
     let (managers, demoted) = demote_other_managers(&store, node, raft_id)?;
-    let (index, term) = (index + 1, term + 1);
+    let index = index + 1;
+    let term = term + 1;
     let entry = Entry {
         epoch,
         min_version: store.view().version(),
@@ -188,7 +190,8 @@ fn demote_other_managers(
     own_node: &NodeId,
     raft_id: u64,
 ) -> Result<(Vec<Node>, Vec<NodeId>), RecoverError> {
-    let (mut changed, mut demoted) = (Vec::new(), Vec::new());
+    let mut changed = Vec::new();
+    let mut demoted = Vec::new();
     let managers = store.view().nodes().filter(|node| node.manager.is_some());
     for node in managers {
         let mut node = Node::clone(node);

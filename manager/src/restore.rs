@@ -300,7 +300,9 @@ async fn issue_credentials(
     node: &NodeId,
 ) -> Result<Credentials, BootstrapError> {
     let identity = Identity::node(cluster.id.clone(), node.clone(), Role::Manager);
-    let (key, now, root_pem) = (NewKey::generate()?, wall_now(), &cluster.status.root_certificate);
+    let key = NewKey::generate()?;
+    let now = wall_now();
+    let root_pem = &cluster.status.root_certificate;
     let certificate = if cluster.spec.external_cas.is_empty() {
         let root_key = cluster_key.open(&cluster.status.sealed_root_key)?;
         let root = Root::from_pem(root_pem, &String::from_utf8_lossy(&root_key))?;

@@ -155,8 +155,11 @@ async fn accept_all(
             tracing::debug!(%from, "too many pending handshakes from one address");
             continue;
         };
-        let (acceptor, ready, limits) = (acceptor.clone(), ready.clone(), limits.clone());
-        let (guard, roots) = (Arc::clone(&guard), live.watch_roots());
+        let acceptor = acceptor.clone();
+        let ready = ready.clone();
+        let limits = limits.clone();
+        let guard = Arc::clone(&guard);
+        let roots = live.watch_roots();
         tokio::spawn(async move {
             match timeout(
                 HANDSHAKE_TIMEOUT,

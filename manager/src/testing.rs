@@ -238,7 +238,8 @@ impl TestManager {
     ) -> Result<Channel, tonic::transport::Error> {
         let address = self.address;
         let connector = tower::service_fn(move |_: Uri| {
-            let (tls, name) = (TlsConnector::from(Arc::clone(&tls)), name.clone());
+            let tls = TlsConnector::from(Arc::clone(&tls));
+            let name = name.clone();
             async move {
                 let socket = TcpStream::connect(address).await?;
                 socket.set_nodelay(true)?;

@@ -31,7 +31,8 @@ pub(crate) struct AuditSender {
 
 impl AuditSender {
     pub(crate) fn start(link: watch::Receiver<Option<ManagerLink>>) -> Self {
-        let ((records, mut queue), (flushes, mut waiting)) = (mpsc::channel(QUEUE_LEN), mpsc::channel(1));
+        let (records, mut queue) = mpsc::channel(QUEUE_LEN);
+        let (flushes, mut waiting) = mpsc::channel(1);
         tokio::spawn(async move {
             loop {
                 tokio::select! {

@@ -240,7 +240,8 @@ impl Bootstrap for BootstrapService {
         &self,
         request: Request<v1::RejoinRequest>,
     ) -> Result<Response<v1::RejoinResponse>, Status> {
-        let (roles, v1::RejoinRequest { managers, token }) = (Arc::clone(&self.roles), request.into_inner());
+        let roles = Arc::clone(&self.roles);
+        let v1::RejoinRequest { managers, token } = request.into_inner();
         let token = (!token.is_empty()).then(|| token.parse()).transpose();
         let token = token.map_err(|error| Malformed::new("token", error))?;
         if managers.is_empty() {

@@ -448,7 +448,8 @@ fn image_limits(args: ImageArgs, file: &SettingsFile) -> Result<ImageLimits, Con
 }
 
 fn log_retention(args: LogArgs, file: &SettingsFile) -> Result<LogRetention, ConfigError> {
-    let (default, days) = (LogRetention::default(), args.days.or(file.keep_logs_days));
+    let default = LogRetention::default();
+    let days = args.days.or(file.keep_logs_days);
     let max_percent = args
         .percent
         .or(file.keep_logs_percent)

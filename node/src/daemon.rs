@@ -59,7 +59,8 @@ pub enum DaemonError {
 
 /// Runs the daemon until SIGTERM, SIGINT or an unrecoverable error.
 pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
-    let (version, arch) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+    let version = env!("CARGO_PKG_VERSION");
+    let arch = std::env::consts::ARCH;
     tracing::info!(version, arch, "starting shoald");
     let mut signals = Signals::new().map_err(DaemonError::Signal)?;
     let instance = NodeDirs::acquire(&config)?;

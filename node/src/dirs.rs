@@ -174,7 +174,8 @@ fn check_run_dir_owner(config: &NodeConfig) -> Result<(), NodeDirsError> {
 /// another user before the daemon first ran.
 fn check_permissions(path: &Path) -> Result<(), NodeDirsError> {
     let metadata = stat(path)?;
-    let (uid, mode) = (metadata.uid(), metadata.mode() & 0o7777);
+    let uid = metadata.uid();
+    let mode = metadata.mode() & 0o7777;
     if uid == 0 && mode & OTHERS_WRITE == 0 {
         return Ok(());
     }
@@ -275,7 +276,8 @@ mod tests {
     #[test]
     fn run_dir_has_one_owner() {
         let root = tempfile::tempdir().unwrap();
-        let (ours, theirs) = (config(root.path(), "a"), config(root.path(), "b"));
+        let ours = config(root.path(), "a");
+        let theirs = config(root.path(), "b");
         let held = NodeDirs::acquire(&ours).unwrap();
         let error = NodeDirs::acquire(&theirs).unwrap_err();
         assert!(matches!(error, NodeDirsError::RunDirInUse { .. }), "{error}");

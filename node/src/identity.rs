@@ -279,7 +279,8 @@ impl Identity {
 /// Fails if the directory is a copy, that is, if its creation time differs from the recorded one.
 fn reject_copy(dir: &Path) -> Result<(), IdentityError> {
     let home = dir.join(HOME_FILE);
-    let (recorded, created) = (read_file(&home)?, creation_time(dir));
+    let recorded = read_file(&home)?;
+    let created = creation_time(dir);
     if recorded
         .filter(|text| text.bytes().any(|byte| byte != 0))
         .zip(created)
@@ -311,7 +312,8 @@ mod tests {
 
     fn identity() -> Identity {
         let mut ids = IdGen::from_number(1);
-        let (cluster, node) = (ClusterId::mint(&mut ids), NodeId::mint(&mut ids));
+        let cluster = ClusterId::mint(&mut ids);
+        let node = NodeId::mint(&mut ids);
         let root = Root::generate(&cluster, WallTime(0)).unwrap();
         let key = NewKey::generate().unwrap();
         let named = CertificateIdentity::node(cluster.clone(), node.clone(), Role::Manager);
@@ -351,7 +353,8 @@ mod tests {
     fn a_sealed_identity_opens_only_with_its_unlock_key() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        let (old, new) = (UnlockKey::from_cluster("old"), UnlockKey::from_cluster("new"));
+        let old = UnlockKey::from_cluster("old");
+        let new = UnlockKey::from_cluster("new");
         let load = |key: &Option<UnlockKey>| Identity::load(dir, key.clone()).map(Option::unwrap);
         let mut created = identity();
         created.save(dir).unwrap();

@@ -141,7 +141,8 @@ mod tests {
     #[test]
     fn zeroes_replaced_file_unless_hard_linked() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, backup) = (dir.path().join("key.pem"), dir.path().join("backup"));
+        let path = dir.path().join("key.pem");
+        let backup = dir.path().join("backup");
         let cluster = ClusterId::mint(&mut IdGen::from_number(1));
         let key = UnlockKey::from_cluster("key");
         write(&path, "pem", &cluster, None).unwrap();

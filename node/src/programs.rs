@@ -95,7 +95,8 @@ mod tests {
     #[test]
     fn searches_exe_dir_then_libexec() {
         let root = tempfile::tempdir().unwrap();
-        let (bin, libexec) = (root.path().join("bin"), root.path().join("libexec/shoal"));
+        let bin = root.path().join("bin");
+        let libexec = root.path().join("libexec/shoal");
         std::fs::create_dir_all(&bin).unwrap();
         std::fs::create_dir_all(&libexec).unwrap();
         let exe = bin.join("shoald");

@@ -81,7 +81,8 @@ impl ImageResolver for NodeResolver {
         let (Ok(reference), Ok(digest)) = (reference.parse::<Reference>(), digest.parse()) else {
             return Vec::new();
         };
-        let (pinned, login) = (reference.with_digest(digest), login.map(Credential::from_json));
+        let pinned = reference.with_digest(digest);
+        let login = login.map(Credential::from_json);
         let lookup = self.images.registry_platforms(&pinned, login.as_ref());
         let failure = match tokio::time::timeout(PLATFORMS_TIMEOUT, lookup).await {
             Ok(Ok(platforms)) => return to_model(platforms),

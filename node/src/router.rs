@@ -109,14 +109,16 @@ where
         if node_services.iter().any(|service| path.starts_with(service))
             && !request.headers().contains_key(NODE_HEADER)
         {
-            let (audit, leaves) = (self.audit.clone(), path.ends_with("/Leave"));
+            let audit = self.audit.clone();
+            let leaves = path.ends_with("/Leave");
             let recorded = async move {
                 // A node that has left can report nothing.
                 if leaves {
                     audit.flush().await;
                 }
             };
-            let (routes, queue) = (self.node_routes.clone(), self.audit.records.clone());
+            let routes = self.node_routes.clone();
+            let queue = self.audit.records.clone();
             let response = shoal_manager::audit_socket_call(routes, request.map(Body::new), queue, recorded);
             return Box::pin(async move { Ok(response.await) });
         }

@@ -85,7 +85,8 @@ pub(crate) fn owner(run_dir: &Path) -> Result<Option<PathBuf>, FileError> {
 /// Returns whether the tags show that a run directory belongs to another state directory, even if the paths
 /// are equal.
 pub(crate) fn has_other_owner(run_dir: &Path, state_dir: &Path) -> Result<bool, TagError> {
-    let (stored, run_tag) = (read_stored(state_dir)?, read_run_tag(run_dir)?);
+    let stored = read_stored(state_dir)?;
+    let run_tag = read_run_tag(run_dir)?;
     Ok(stored
         .zip(run_tag)
         .is_some_and(|(stored, run_tag)| stored.tag != run_tag))
@@ -226,7 +227,8 @@ mod tests {
 
     #[test]
     fn detects_run_dir_of_other_host() {
-        let (host, other) = (Host::new(), Host::new());
+        let host = Host::new();
+        let other = Host::new();
         assert!(!has_other_owner(&host.run(), &host.state()).unwrap());
         host.tag();
         other.tag();

@@ -17,7 +17,8 @@ pub(crate) fn changed<'a, K: Ord, V>(
     new: &'a BTreeMap<K, V>,
     same: impl Fn(&V, &V) -> bool,
 ) -> impl Iterator<Item = (&'a K, Changed<'a, V>)> {
-    let (mut old, mut new) = (old.iter().peekable(), new.iter().peekable());
+    let mut old = old.iter().peekable();
+    let mut new = new.iter().peekable();
     std::iter::from_fn(move || {
         loop {
             let order = match (old.peek(), new.peek()) {

@@ -139,10 +139,8 @@ impl Conntrack {
         marks: &BTreeSet<u32>,
     ) -> Result<BTreeSet<IpAddr>, NetlinkError> {
         let client = |body: &[u8]| {
-            let (family, list) = (
-                parse_family(*body.first()?)?,
-                attributes(body.get(ANY_FAMILY.len()..)?),
-            );
+            let family = parse_family(*body.first()?)?;
+            let list = attributes(body.get(ANY_FAMILY.len()..)?);
             list.clone()
                 .get(CTA_MARK)
                 .and_then(u32_be)
@@ -326,7 +324,8 @@ mod tests {
                 .unwrap()
                 .unwrap()
         };
-        let (mut busy, mut quiet) = (open(), open());
+        let mut busy = open();
+        let mut quiet = open();
         track(&mut busy, RUNNING, ESTABLISHED);
         assert_eq!(
             (busy.count().unwrap(), quiet.count().unwrap()),

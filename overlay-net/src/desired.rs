@@ -444,7 +444,8 @@ mod tests {
     #[test]
     fn without_removes_only_dead_addresses() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-        let (dead, alive) = (ip("10.0.0.2"), ip("10.0.0.3"));
+        let dead = ip("10.0.0.2");
+        let alive = ip("10.0.0.3");
         let group = |addresses: &[IpAddr]| Group {
             network: "n".parse().unwrap(),
             vip: Addresses::default(),

@@ -150,10 +150,8 @@ impl Renewer {
     fn renew(&mut self) -> io::Result<()> {
         let (_lock, old) = self.leases.lock()?;
         self.claims = self.claims.take().or_else(|| frames::listen_for_claims().ok());
-        let (mut new, claims) = (
-            old.clone(),
-            Vec::from_iter(self.claims.iter().flat_map(frames::claims)),
-        );
+        let mut new = old.clone();
+        let claims = Vec::from_iter(self.claims.iter().flat_map(frames::claims));
         for lease in &mut new {
             lease.holds &= !claims
                 .iter()

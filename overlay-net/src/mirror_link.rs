@@ -98,10 +98,8 @@ pub fn remove(number: u32) -> io::Result<()> {
 
 fn observe() -> io::Result<Option<(u32, Vec<LinkAddress>)>> {
     let mut socket = RouteSocket::open().map_err(io::Error::other)?;
-    let (link, all) = (
-        socket.link(LINK).map_err(io::Error::other)?,
-        socket.addresses().map_err(io::Error::other)?,
-    );
+    let link = socket.link(LINK).map_err(io::Error::other)?;
+    let all = socket.addresses().map_err(io::Error::other)?;
     Ok(link.map(|link| {
         (
             link.index,

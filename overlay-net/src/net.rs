@@ -116,7 +116,8 @@ impl Net {
             _ => None,
         };
         let process = Process::new(config.process_config(), config.devices.clone(), mesh);
-        let (router, tables) = (config.router(), Arc::clone(&desired.tables));
+        let router = config.router();
+        let tables = Arc::clone(&desired.tables);
         let start = async |desired| start(config, desired).await;
         let (path_mtus_tx, path_mtus_rx) = watch::channel(PathMtus::default());
         let (task, engine) = NetSupervisor::open(process, desired, path_mtus_rx, start).await?;

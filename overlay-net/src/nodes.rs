@@ -307,12 +307,14 @@ impl Task {
             // If the queue is full, the other node retransmits its request.
             Output::Leaving(addresses) => drop(self.leaving.try_send(addresses)),
             Output::Unreachable(silent) => {
-                let (port, silent) = (self.port(), self.by_advertised_address(silent));
+                let port = self.port();
+                let silent = self.by_advertised_address(silent);
                 self.status_tx
                     .send_if_modified(|status| status.update_unreachable(port, silent));
             }
             Output::Degraded(defective) => {
-                let (port, defective) = (self.port(), self.by_advertised_address(defective));
+                let port = self.port();
+                let defective = self.by_advertised_address(defective);
                 self.status_tx
                     .send_if_modified(|status| status.update_degraded(port, defective));
             }

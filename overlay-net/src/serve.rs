@@ -266,7 +266,8 @@ impl Server {
         changes: Vec<(EndpointId, Option<DnsClient>)>,
         full: bool,
     ) -> Reply {
-        let (mut ports, mut failures) = (Vec::new(), Vec::new());
+        let mut ports = Vec::new();
+        let mut failures = Vec::new();
         if full {
             let keep: BTreeSet<_> = changes.iter().map(|(id, _)| id.clone()).collect();
             self.endpoints.retain(|id, _| keep.contains(id));

@@ -289,7 +289,8 @@ impl NetSupervisor {
     }
 
     fn publish_status(&self) {
-        let (state, taken) = (self.process.state(), self.process.taken());
+        let state = self.process.state();
+        let taken = self.process.taken();
         self.status_tx
             .send_if_modified(|status| status.update_process(state, taken, self.process.dns_failures()));
     }

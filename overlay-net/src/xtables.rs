@@ -128,8 +128,10 @@ fn chain_drops(
     link: &str,
 ) -> Option<bool> {
     let match_all = vec![0; layout.conditions];
-    let (from, to) = (link_match(layout, link, 0), link_match(layout, link, 1));
-    let (mut from_accepted, mut to_accepted) = (false, false);
+    let from = link_match(layout, link, 0);
+    let to = link_match(layout, link, 1);
+    let mut from_accepted = false;
+    let mut to_accepted = false;
     let mut at = *chain.start();
     while at <= *chain.end() {
         let rule = rules.get(at..)?;
@@ -240,7 +242,8 @@ mod tests {
 
     #[test]
     fn evaluates_chains() {
-        let (from, to) = (("in", "", ACCEPT), ("out", "", ACCEPT));
+        let from = ("in", "", ACCEPT);
+        let to = ("out", "", ACCEPT);
         check(&[], ACCEPT, false);
         check(&[], DROP, true);
         check(&[from, to], DROP, false);

@@ -59,7 +59,8 @@ impl Datagrams {
 }
 
 fn count(sender: &UdpSocket, receiver: &UdpSocket, stop: &Receiver<()>) -> Result<DatagramCount> {
-    let (mut count, mut missing) = (DatagramCount::default(), BTreeSet::new());
+    let mut count = DatagramCount::default();
+    let mut missing = BTreeSet::new();
     while stop.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
         sender.send(&count.sent.to_be_bytes())?;
         missing.insert(count.sent);
@@ -75,7 +76,8 @@ fn count(sender: &UdpSocket, receiver: &UdpSocket, stop: &Receiver<()>) -> Resul
 
 /// Removes received datagrams from `missing` and returns how many were out of order.
 fn receive(receiver: &UdpSocket, missing: &mut BTreeSet<u32>) -> u32 {
-    let (mut bytes, mut reordered) = ([0; 4], 0);
+    let mut bytes = [0; 4];
+    let mut reordered = 0;
     while !missing.is_empty() && receiver.recv(&mut bytes).is_ok() {
         let number = u32::from_be_bytes(bytes);
         if missing.remove(&number) && missing.first().is_some_and(|first| *first < number) {

@@ -73,7 +73,8 @@ impl Hammer {
 
     fn start_with(from: &Netns, to: &str, connections: Connections, period: Duration) -> Result<Self> {
         let address: SocketAddr = to.parse().with_context(|| to.to_owned())?;
-        let (net, stats) = (from.try_clone()?, Arc::<Stats>::default());
+        let net = from.try_clone()?;
+        let stats = Arc::<Stats>::default();
         let shared = stats.clone();
         let thread = thread::spawn(move || {
             let hammering = net.inside(|| hammer(address, connections, period, &shared));
@@ -215,7 +216,9 @@ fn request_keep_alive(stream: &mut BufReader<TcpStream>) -> Result<bool> {
         .get_mut()
         .write_all(b"GET / HTTP/1.1\r\nHost: test\r\n\r\n")
         .context("asking")?;
-    let (mut length, mut keep_alive, mut line) = (None, true, String::new());
+    let mut length = None;
+    let mut keep_alive = true;
+    let mut line = String::new();
     stream
         .take(MAX_LINE_BYTES)
         .read_line(&mut line)

@@ -95,7 +95,8 @@ impl Lan {
     /// Connects a host to the switch.
     pub fn join(&self, host: &Host) -> Result<()> {
         self.hosts.set(self.hosts.get() + 1);
-        let (number, pid) = (self.hosts.get(), self.holder.id());
+        let number = self.hosts.get();
+        let pid = self.holder.id();
         let port = format!("host{number}");
         host.run(
             "ip",

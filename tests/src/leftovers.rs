@@ -148,7 +148,8 @@ pub(crate) fn processes(holder: u32) -> Result<Vec<(u32, String)>> {
                 .filter(|pid| *pid != holder && is_inside(pid)),
         )
     };
-    let (mut found, machine) = (members(&shared), namespace(holder, "user"));
+    let mut found = members(&shared);
+    let machine = namespace(holder, "user");
     let users = found.iter().filter_map(|pid| namespace(*pid, "user"));
     let users = BTreeSet::from_iter(users.filter(|user| Some(user) != machine.as_ref()));
     if !users.is_empty() {

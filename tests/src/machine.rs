@@ -95,7 +95,8 @@ impl Machine {
     }
 
     pub fn power_on(&mut self) -> Result<()> {
-        let (name, number) = (&self.name, self.number);
+        let name = &self.name;
+        let number = self.number;
         let hardware = format!(
             "-nodefaults -display none -accel tcg -cpu Westmere -m 1536 -serial file:console -device virtio-rng-pci \
              -drive if=virtio,format=raw,file=root -drive if=virtio,format=raw,file=data -drive if=virtio,format=raw,file=input \

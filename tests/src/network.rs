@@ -122,7 +122,8 @@ impl Host {
         let ours = fs::read_link(format!("/proc/{}/ns/mnt", self.holder.id()))?;
         let mut found = Vec::new();
         for entry in fs::read_dir("/proc")?.flatten() {
-            let (path, pid) = (entry.path(), entry.file_name().to_string_lossy().parse::<u32>());
+            let path = entry.path();
+            let pid = entry.file_name().to_string_lossy().parse::<u32>();
             // A process may exit during the scan.
             let comm = fs::read_to_string(path.join("comm")).unwrap_or_default();
             let on_host = fs::read_link(path.join("ns/mnt")).is_ok_and(|mount| mount == ours);

@@ -21,10 +21,8 @@ impl Pebble {
 
     /// Starts a CA whose name server is on port 8053.
     pub fn with_settings(lan: &Lan, mut settings: Value) -> Result<Self> {
-        let (dir, (certificate, key)) = (
-            tempfile::tempdir()?,
-            self_signed(&lan.net, &format!("IP:{GATEWAY}"))?,
-        );
+        let dir = tempfile::tempdir()?;
+        let (certificate, key) = self_signed(&lan.net, &format!("IP:{GATEWAY}"))?;
         for (key, value) in [
             ("listenAddress", json!(":14000")),
             ("managementListenAddress", json!(":15000")),

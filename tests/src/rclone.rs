@@ -101,7 +101,8 @@ pub fn rclone_plugin(host: &Host) -> Result<(Value, PathBuf)> {
 /// returns its reference.
 pub fn push_plugin(host: &Host, name: &str, mut config: Value, root: &Path) -> Result<String> {
     let file = host.dir().join("blob");
-    let (path, url) = (file.display(), format!("http://{REGISTRY}/v2/{name}"));
+    let path = file.display();
+    let url = format!("http://{REGISTRY}/v2/{name}");
     let upload = |media_type: &str| -> Result<Value> {
         let bytes = fs::read(&file)?;
         let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));

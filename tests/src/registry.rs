@@ -107,7 +107,8 @@ impl Registry {
         for arch in architectures {
             let archive = host.dir().join("variant.tar");
             fs::write(&archive, busybox_archive(arch)?)?;
-            let (from, to) = (archive.display(), format!("docker://{ADDRESS}/multi:{arch}"));
+            let from = archive.display();
+            let to = format!("docker://{ADDRESS}/multi:{arch}");
             host.run(
                 "skopeo",
                 &format!("copy -q --dest-tls-verify=false docker-archive:{from} {to}"),
@@ -165,7 +166,8 @@ fn relay(client: TcpStream, server: TcpStream) -> Result<()> {
         stream.set_read_timeout(None)?;
         stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
     }
-    let (mut from_client, mut to_server) = (client.try_clone()?, server.try_clone()?);
+    let mut from_client = client.try_clone()?;
+    let mut to_server = server.try_clone()?;
     thread::spawn(move || {
         drop(io::copy(&mut from_client, &mut to_server));
         drop(to_server.shutdown(Shutdown::Write));

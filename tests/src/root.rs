@@ -56,7 +56,8 @@ impl RootFileSystem {
 impl Host {
     /// Writes a file on this host only, creating its parent directory.
     pub fn write_file(&self, path: impl AsRef<Path>, content: impl AsRef<[u8]>) -> Result<()> {
-        let (path, content) = (path.as_ref(), content.as_ref());
+        let path = path.as_ref();
+        let content = content.as_ref();
         let written = self.holder.inside(|| {
             let created = Vec::from_iter(
                 path.ancestors()

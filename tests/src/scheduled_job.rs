@@ -19,10 +19,8 @@ impl<'a> ScheduledJob<'a> {
         for host in hosts.iter() {
             host.run("mkdir", &format!("-p {DIRECTORY}"))?;
         }
-        let (schedule, mount) = (
-            format!("--schedule=*/{period} * * * * *"),
-            format!("--mount=type=bind,source={DIRECTORY},target=/out"),
-        );
+        let schedule = format!("--schedule=*/{period} * * * * *");
+        let mount = format!("--mount=type=bind,source={DIRECTORY},target=/out");
         hosts[0].shoal(&[
             "service",
             "create",

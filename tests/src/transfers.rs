@@ -14,7 +14,8 @@ impl Host {
     /// Imports busybox with a file of random bytes, and returns the size of the layer.
     pub fn import_random(&self, reference: &str, bytes: u64) -> Result<u64> {
         let path = self.dir().join("random.tar");
-        let (busybox, mut file) = (busybox_root()?, File::create(&path)?);
+        let busybox = busybox_root()?;
+        let mut file = File::create(&path)?;
         file.write_all(&busybox[..busybox.len() - TAR_END_BYTES])?;
         let mut header = tar::Header::new_gnu();
         header.set_mode(0o644);

@@ -34,10 +34,8 @@ pub(crate) struct ServiceHistory(Option<SyncSender<Job>>);
 impl ServiceHistory {
     /// Starts the thread, which ends with the last handle.
     pub(crate) fn open(state_dir: &Path, retention: LogRetention) -> std::io::Result<Self> {
-        let (files, (jobs, queue)) = (
-            HistoryFiles::new(state_dir, retention),
-            sync_channel::<Job>(QUEUE_LEN),
-        );
+        let files = HistoryFiles::new(state_dir, retention);
+        let (jobs, queue) = sync_channel::<Job>(QUEUE_LEN);
         let thread = std::thread::Builder::new().name("history".to_owned());
         thread.spawn(move || queue.iter().for_each(|job| job(&files)))?;
         Ok(Self(Some(jobs)))
@@ -57,7 +55,8 @@ impl ServiceHistory {
             old.container != new.container || !has_log(old) || new.report.state.is_terminal()
         };
         if has_log(new) && old.is_none_or(is_due) {
-            let (task, container) = (new.task.clone(), new.container.clone());
+            let task = new.task.clone();
+            let container = new.container.clone();
             self.write(move |files| files.link(&task, &container));
         }
         for entry in entries::between(old, new) {

@@ -312,7 +312,8 @@ pub(crate) mod overlay {
     impl Overlay for FakeOverlay {
         fn apply(&self, tables: Arc<Tables>) -> BoxFuture<'_, Result<(), ApplyError>> {
             let mut seen = self.seen();
-            let (revision, stuck) = (tables.revision, seen.stuck);
+            let revision = tables.revision;
+            let stuck = seen.stuck;
             seen.tables.push(tables);
             Box::pin(async move {
                 if stuck {

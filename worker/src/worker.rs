@@ -175,14 +175,16 @@ impl Worker {
         let network = Arc::new(open_network(&config, &stored, &found, &node_runtime).await?);
         description.send_modify(|described| described.encryption = encryption(&network.status().borrow()));
         crash::reached("worker.open.3-network-open");
-        let (board, clients) = (open_board(&config)?, Arc::new(AttachedClients::default()));
+        let board = open_board(&config)?;
+        let clients = Arc::new(AttachedClients::default());
         let pauses = paused(&runtime, &found);
         let (disk_problem, maintenance) = storage.maintain(&runtime, &board, &stored, config.images);
         let disk_state = (disk_problem.clone(), maintenance);
         let (ports, describing) = describe_changes(&runtime, &network, disk_state, &description);
         let (link, linked) = watch::channel(Connectivity::Lost);
         let (contact, contacted) = watch::channel(Contact::Lost("it has only just started".to_owned()));
-        let (leaving, (messages, inbox)) = (watch::Sender::default(), mpsc::channel(SUPERVISOR_QUEUE));
+        let leaving = watch::Sender::default();
+        let (messages, inbox) = mpsc::channel(SUPERVISOR_QUEUE);
         let supervisor = Supervisor::new(SupervisorConfig {
             runtime: node_runtime,
             board: Arc::clone(&board),
@@ -328,7 +330,8 @@ fn local_service(runtime: &Runtime, view: &WorkerView) -> LocalService {
 
 fn streams(dial: &Arc<dyn Dial>, view: &WorkerView, runtime: Runtime) -> Arc<Streams> {
     let local = local_service(&runtime, view);
-    let (board, clients) = (Arc::clone(&view.board), Arc::clone(&view.clients));
+    let board = Arc::clone(&view.board);
+    let clients = Arc::clone(&view.clients);
     Arc::new(Streams::new(Arc::clone(dial), board, clients, runtime, local))
 }
 

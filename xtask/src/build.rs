@@ -107,7 +107,8 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
 pub(crate) fn demo() -> Result<()> {
     let is_needed = |name: &&str| !["shoal-data", "shoal-docker"].contains(name);
     let programs = Vec::from_iter(PROGRAMS.into_iter().filter(is_needed));
-    let (built, dist) = (build_for_tests(&programs)?, root().join("target/dist/demo"));
+    let built = build_for_tests(&programs)?;
+    let dist = root().join("target/dist/demo");
     fs::create_dir_all(&dist).with_context(|| format!("cannot make {}", dist.display()))?;
     programs
         .iter()
@@ -155,7 +156,8 @@ fn build_static(
     profile: &str,
     variable: Option<(&str, &str)>,
 ) -> Result<PathBuf> {
-    let (target, dir) = (arch.rust_target(), root().join("target/static"));
+    let target = arch.rust_target();
+    let dir = root().join("target/static");
     let mut flags = STATIC_FLAGS.to_owned();
     if arch != Arch::HOST {
         flags += &format!(" -C linker={}-gcc", arch.gnu_triplet());

@@ -110,7 +110,8 @@ fn run_jobs(mut jobs: Vec<Job>, force: bool) -> Result<Vec<Outcome>> {
 }
 
 fn run_job(job: Job, force: bool) -> Outcome {
-    let (part, started) = (job.part.name, Instant::now());
+    let part = job.part.name;
+    let started = Instant::now();
     let result = records::run_unless_passed(&root(), part, &job.inputs, !force, || {
         match &job.seed {
             Some(seed) => eprintln!("xtask: starting {part} with {seed}"),

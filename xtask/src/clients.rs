@@ -152,7 +152,8 @@ fn install_once(
     version: &str,
     install: impl FnOnce(&Path) -> Result<()>,
 ) -> Result<()> {
-    let (target, mark) = (dir.join(name), dir.join(name).join("version"));
+    let target = dir.join(name);
+    let mark = dir.join(name).join("version");
     if fs::read_to_string(&mark).is_ok_and(|found| found == version) {
         return Ok(());
     }

@@ -102,7 +102,8 @@ pub(crate) fn timed(
         .collect();
     let line = words.join(" ");
     eprintln!("xtask: {line}");
-    let (started, cpu_before) = (Instant::now(), children_cpu_seconds()?);
+    let started = Instant::now();
+    let cpu_before = children_cpu_seconds()?;
     let status = run(&mut command).with_context(|| format!("cannot start {line}"))?;
     eprintln!(
         "xtask: {:.1} s, {:.1} s of CPU time",

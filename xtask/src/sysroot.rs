@@ -25,7 +25,8 @@ impl Sysroot {
     /// Returns the sysroot `name`, and creates it unless it already has these packages.
     pub(crate) fn fetch(name: &str, arch: Arch, packages: &[&str]) -> Result<Self> {
         let dir = root().join(format!("target/sysroots/{name}-{}", arch.name()));
-        let (marker, list) = (dir.join("packages"), packages.join("\n"));
+        let marker = dir.join("packages");
+        let list = packages.join("\n");
         if !fs::read_to_string(&marker).is_ok_and(|found| found == list) {
             drop(fs::remove_dir_all(&dir));
             unpack(&dir, arch, packages).with_context(|| {
@@ -56,7 +57,8 @@ impl Sysroot {
 
     /// Returns the shared libraries that a program needs directly or indirectly, by name. They include the loader.
     pub(crate) fn libraries_of(&self, program: &Path) -> Result<BTreeMap<String, PathBuf>> {
-        let (mut libraries, mut pending) = (BTreeMap::new(), vec![program.to_owned()]);
+        let mut libraries = BTreeMap::new();
+        let mut pending = vec![program.to_owned()];
         while let Some(file) = pending.pop() {
             for name in needed(&file)? {
                 let path = self.library(&name)?;
@@ -93,7 +95,8 @@ fn unpack(dir: &Path, arch: Arch, packages: &[&str]) -> Result<()> {
 }
 
 fn apt_get(state: &Path, arch: Arch, subcommand: &str) -> Command {
-    let (state, arch) = (state.display(), arch.name());
+    let state = state.display();
+    let arch = arch.name();
     let mut command = Command::new("apt-get");
     command.args(["-qq", subcommand]);
     for option in [

@@ -11,7 +11,8 @@ use std::{
 /// Returns the sorted paths of the files below `root`, except for caches and the files that Git ignores.
 pub(crate) fn files(root: &Path) -> Result<Vec<PathBuf>> {
     let ignored = ignored(root)?;
-    let (mut files, mut open) = (Vec::new(), vec![root.to_owned()]);
+    let mut files = Vec::new();
+    let mut open = vec![root.to_owned()];
     while let Some(dir) = open.pop() {
         for entry in fs::read_dir(&dir).with_context(|| format!("cannot list {}", dir.display()))? {
             let entry = entry?;

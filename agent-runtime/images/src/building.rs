@@ -94,7 +94,8 @@ impl Images {
     /// # Errors
     /// Fails if the image is missing or its layers cannot be mounted.
     pub async fn mount_read_only(&self, image: &Digest) -> Result<OwnedFd, BuildStoreError> {
-        let (store, image) = (self.store(), image.clone());
+        let store = self.store();
+        let image = image.clone();
         let result = blocking(move || {
             let record = store.image_by_digest(&image)?;
             let record = record.ok_or(SnapshotError::NoImage { image })?;
@@ -147,7 +148,8 @@ impl Images {
     /// # Errors
     /// Fails if the metadata cannot be read.
     pub async fn cached_step(&self, key: &str) -> Result<Option<Digest>, BuildStoreError> {
-        let (store, key) = (self.store(), key.to_owned());
+        let store = self.store();
+        let key = key.to_owned();
         let result = blocking(move || {
             let Some(image) = store.records.step(&key)? else {
                 return Ok(None);
@@ -166,7 +168,8 @@ impl Images {
     /// # Errors
     /// Fails if the image is missing.
     pub async fn diff_ids(&self, image: &Digest) -> Result<Vec<Digest>, BuildStoreError> {
-        let (store, image) = (self.store(), image.clone());
+        let store = self.store();
+        let image = image.clone();
         let result = blocking(move || {
             let record = store.image_by_digest(&image)?;
             let record = record.ok_or(SnapshotError::NoImage { image })?;

@@ -58,7 +58,8 @@ pub enum BlobError {
 impl BlobStore {
     /// Opens the store and removes leftovers of a crash.
     pub(crate) fn open(dir: &Path) -> Result<Self, DiskError> {
-        let (blobs, tmp) = (dir.join("blobs/sha256"), dir.join("tmp"));
+        let blobs = dir.join("blobs/sha256");
+        let tmp = dir.join("tmp");
         std::fs::create_dir_all(&blobs).on("create", &blobs)?;
         std::fs::create_dir_all(&tmp).on("create", &tmp)?;
         tree::clear_directory(&tmp)?;

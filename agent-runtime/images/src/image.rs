@@ -133,7 +133,8 @@ impl Images {
         archive: impl AsyncRead + Send + Unpin + 'static,
         progress: &Progress,
     ) -> Result<Vec<LoadedImage>, LoadError> {
-        let (store, progress) = (Arc::clone(&self.store), progress.clone());
+        let store = Arc::clone(&self.store);
+        let progress = progress.clone();
         let archive = BufReader::with_capacity(READ_BYTES, SyncIoBridge::new(archive));
         let loaded = blocking(move || crate::archive::load(&store, archive, &progress)).await;
         let loaded = loaded.unwrap_or(Err(LoadError::Stopped))?;
@@ -155,7 +156,8 @@ impl Images {
         spec: ImportSpec,
         progress: &Progress,
     ) -> Result<LoadedImage, ImportError> {
-        let (store, progress) = (Arc::clone(&self.store), progress.clone());
+        let store = Arc::clone(&self.store);
+        let progress = progress.clone();
         let archive = BufReader::with_capacity(READ_BYTES, SyncIoBridge::new(archive));
         let names = spec.reference.iter().cloned().collect();
         let work = move || crate::archive::import::import(&store, archive, &spec, &progress);
@@ -191,7 +193,8 @@ impl Images {
     }
 
     async fn remove_with(&self, name: &str, mode: RemoveMode) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
-        let (store, name) = (Arc::clone(&self.store), name.to_owned());
+        let store = Arc::clone(&self.store);
+        let name = name.to_owned();
         let removed = blocking(move || remove::remove(&store, &name, mode)).await;
         removed.unwrap_or(Err(ImageRemoveError::Stopped))
     }
@@ -202,7 +205,8 @@ impl Images {
     /// # Errors
     /// Fails if the image is missing or its configuration cannot be read.
     pub async fn config(&self, image: &Digest) -> Result<ImageConfig, LookupError> {
-        let (store, image) = (Arc::clone(&self.store), image.clone());
+        let store = Arc::clone(&self.store);
+        let image = image.clone();
         blocking(move || find::config(&store, &image))
             .await
             .unwrap_or(Err(LookupError::Stopped))
@@ -213,7 +217,8 @@ impl Images {
     /// # Errors
     /// Fails if the image is missing or its documents cannot be read.
     pub async fn documents(&self, image: &Digest) -> Result<(Vec<u8>, Vec<u8>), LookupError> {
-        let (store, image) = (Arc::clone(&self.store), image.clone());
+        let store = Arc::clone(&self.store);
+        let image = image.clone();
         blocking(move || find::documents(&store, &image))
             .await
             .unwrap_or(Err(LookupError::Stopped))
@@ -246,7 +251,8 @@ impl Images {
     /// # Errors
     /// Fails if no image or more than one matches.
     pub async fn inspect(&self, name: &str) -> Result<ImageDetails, LookupError> {
-        let (store, name) = (Arc::clone(&self.store), name.to_owned());
+        let store = Arc::clone(&self.store);
+        let name = name.to_owned();
         blocking(move || find::inspect(&store, &name))
             .await
             .unwrap_or(Err(LookupError::Stopped))
@@ -320,7 +326,8 @@ impl Images {
         };
         Box::pin(push.run(&image)).await?;
         // Record the repo digest, as a pull does.
-        let (store, name) = (Arc::clone(&self.store), reference.with_digest(image.clone()));
+        let store = Arc::clone(&self.store);
+        let name = reference.with_digest(image.clone());
         let recorded = blocking(move || prune::record_pushed(&store, &name)).await;
         recorded
             .ok_or(PushError::Interrupted)?
@@ -375,7 +382,8 @@ impl Images {
         let pull_lock = self.remote.pull_lock(reference);
         let _guard = pull_lock.lock().await;
         if let Some(digest) = reference.digest() {
-            let (store, requested) = (Arc::clone(&self.store), digest.clone());
+            let store = Arc::clone(&self.store);
+            let requested = digest.clone();
             let local = blocking(move || store.image_by_digest(&requested))
                 .await
                 .ok_or(PullError::Interrupted)??;
@@ -393,7 +401,9 @@ impl Images {
                 });
             }
         }
-        let (store, reference, progress) = (Arc::clone(&self.store), reference.clone(), progress.clone());
+        let store = Arc::clone(&self.store);
+        let reference = reference.clone();
+        let progress = progress.clone();
         let pull = crate::registry::Pull {
             store,
             origin,
@@ -413,7 +423,9 @@ impl Images {
     /// # Errors
     /// Fails if the image is missing or has no such blob.
     pub async fn open_blob(&self, image: &Digest, blob: &Digest) -> Result<std::fs::File, LookupError> {
-        let (store, image, blob) = (Arc::clone(&self.store), image.clone(), blob.clone());
+        let store = Arc::clone(&self.store);
+        let image = image.clone();
+        let blob = blob.clone();
         blocking(move || find::open_blob(&store, &image, &blob))
             .await
             .unwrap_or(Err(LookupError::Stopped))
@@ -465,7 +477,8 @@ impl Images {
     /// # Errors
     /// Fails if the metadata cannot be read.
     pub async fn resolve_shared(&self, reference: &Reference) -> Result<Option<LocalImage>, LookupError> {
-        let (store, reference) = (Arc::clone(&self.store), reference.clone());
+        let store = Arc::clone(&self.store);
+        let reference = reference.clone();
         blocking(move || find::resolve_shared(&store, &reference))
             .await
             .unwrap_or(Err(LookupError::Stopped))
@@ -490,7 +503,8 @@ impl Images {
     /// # Errors
     /// Fails if the metadata cannot be read.
     pub async fn resolve_local(&self, reference: &Reference) -> Result<Option<Digest>, LookupError> {
-        let (store, reference) = (Arc::clone(&self.store), reference.clone());
+        let store = Arc::clone(&self.store);
+        let reference = reference.clone();
         blocking(move || find::resolve(&store, &reference))
             .await
             .unwrap_or(Err(LookupError::Stopped))

@@ -250,7 +250,8 @@ impl Pull {
         let bytes = fetch.bytes().await?;
         let found = Digest::of(&bytes);
         if found != descriptor.digest {
-            let (expected, found) = (descriptor.digest.to_string(), found.to_string());
+            let expected = descriptor.digest.to_string();
+            let found = found.to_string();
             return Err(PullError::Mismatch {
                 reference,
                 digest: descriptor.digest.clone(),
@@ -312,7 +313,8 @@ impl Pull {
         // Boxed because the compiler cannot prove a stream of closure futures `Send` in a generic caller.
         let mut fetches: Vec<BoxFuture<'_, Result<(), PullError>>> = Vec::with_capacity(missing.len());
         for (descriptor, plan) in missing.into_values() {
-            let (staging, stop) = (Arc::clone(staging), &stop);
+            let staging = Arc::clone(staging);
+            let stop = &stop;
             fetches.push(Box::pin(async move {
                 let fetch = BlobDownload {
                     pull: self,
@@ -341,7 +343,8 @@ impl Pull {
     /// Unpacks the layers that `fetch_all` did not: those whose blob was already present, or appears more
     /// than once in the image.
     async fn unpack_rest(&self, staging: &Arc<Staging>, plans: Vec<LayerPlan>) -> Result<(), PullError> {
-        let (staging, progress) = (Arc::clone(staging), self.progress.clone());
+        let staging = Arc::clone(staging);
+        let progress = self.progress.clone();
         let work = move || {
             let mut todo = plans.iter().filter(|plan| !staging.has_layer(&plan.chain_id));
             todo.try_for_each(|plan| {

@@ -87,7 +87,8 @@ mod tests {
     #[test]
     fn small_and_large_values_survive_power_failure() {
         let scratch = tempfile::tempdir().unwrap();
-        let (image, copy) = (scratch.path().join("image"), scratch.path().join("copy"));
+        let image = scratch.path().join("image");
+        let copy = scratch.path().join("copy");
         File::create(&image).unwrap().set_len(16 << 20).unwrap();
         let status = Command::new("mkfs.ext4").arg("-q").arg(&image).status();
         assert!(status.unwrap().success());

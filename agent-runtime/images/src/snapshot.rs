@@ -184,7 +184,8 @@ impl Snapshots {
     /// # Errors
     /// Fails without changes if the snapshot is still mounted or on an I/O error.
     pub async fn release(&self, container_id: &str) -> Result<(), SnapshotError> {
-        let (store, id) = (Arc::clone(&self.store), container_id.to_owned());
+        let store = Arc::clone(&self.store);
+        let id = container_id.to_owned();
         let released = blocking(move || release(&store, &id)).await;
         if let Some(stage) = released.unwrap_or(Err(SnapshotError::Stopped))? {
             let deletion_permits = Arc::clone(&self.deletion_permits);
@@ -248,7 +249,8 @@ fn prepare(store: &ImageStore, request: &SnapshotRequest) -> Result<Rootfs, Snap
         Some(lease) => {
             let same = lease.image == *image || record.is_some_and(|record| record.manifest == lease.image);
             if !same {
-                let (container, wanted) = (id.clone(), image.clone());
+                let container = id.clone();
+                let wanted = image.clone();
                 return Err(SnapshotError::OtherImage {
                     container,
                     has: lease.image,
@@ -369,7 +371,8 @@ fn create_snapshot(
     lease.kept = persistent;
     let stage = store.content.stage()?;
     let staging_dir = stage.path();
-    let (upper, work) = (staging_dir.join("upper"), staging_dir.join("work"));
+    let upper = staging_dir.join("upper");
+    let work = staging_dir.join("work");
     let private = |path: &Path| {
         std::fs::DirBuilder::new()
             .mode(0o700)
@@ -384,7 +387,8 @@ fn create_snapshot(
         .on("create", &upper)?;
     // The merged root takes its attributes from the upper directory, so copy those of the top layer.
     let open = |path: &Path| open_directory(rustix::fs::CWD, path).on("open", path);
-    let (from, to) = (open(&lower_dirs(store, &lease)[0])?, open(&upper)?);
+    let from = open(&lower_dirs(store, &lease)[0])?;
+    let to = open(&upper)?;
     copy_attributes(&from, &to).on("set the owner, mode and time of", &upper)?;
     lease.write(staging_dir)?;
     step("prepare.1-made");

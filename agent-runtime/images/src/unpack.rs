@@ -110,7 +110,8 @@ pub fn unpack(reader: impl Read, dest: &Path, limits: UnpackLimits) -> Result<Un
     let root = open_directory(rustix::fs::CWD, dest).on("open", dest)?;
     let mut writer = EntryWriter::new(root, (dest, dest), limits);
     let mut stream = TarStream::new(reader);
-    let (mut entries, mut newest_mtime) = (0, 0);
+    let mut entries = 0;
+    let mut newest_mtime = 0;
     while let Some(entry) = stream.next_entry()? {
         entries += 1;
         if entries > limits.entries {

@@ -76,7 +76,8 @@ impl RecordSuffix {
 /// Appends one record for each complete line at the start of `bytes`. Returns the number of bytes and of
 /// lines consumed. Stops at a line that is incomplete or longer than [`MAX_RECORD_TEXT`].
 pub fn append_lines(out: &mut Vec<u8>, bytes: &[u8], suffix: &RecordSuffix) -> (usize, u64) {
-    let (mut consumed, mut lines) = (0, 0);
+    let mut consumed = 0;
+    let mut lines = 0;
     while let Some((length, is_plain)) = first_line(&bytes[consumed..]) {
         let text = &bytes[consumed..consumed + length];
         if is_plain {
@@ -96,7 +97,8 @@ pub fn append_lines(out: &mut Vec<u8>, bytes: &[u8], suffix: &RecordSuffix) -> (
 /// ASCII without quotes or backslashes). Uses an index because iterators are several times slower in
 /// unoptimised builds.
 fn first_line(bytes: &[u8]) -> Option<(usize, bool)> {
-    let (mut index, mut is_plain) = (0, true);
+    let mut index = 0;
+    let mut is_plain = true;
     let end = bytes.len().min(MAX_RECORD_TEXT);
     while index < end {
         let byte = bytes[index];
@@ -152,7 +154,8 @@ fn escape(out: &mut Vec<u8>, text: &str) {
 /// sort as text.
 pub fn append_time(out: &mut Vec<u8>, at_ns: u64) {
     let seconds = at_ns / 1_000_000_000;
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
+    let days = seconds / 86_400;
+    let second = seconds % 86_400;
     let (year, month, day) = civil_from_days(days);
     let text = format!(
         "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:09}Z",
@@ -214,7 +217,8 @@ mod tests {
             ),
             (&(longest.clone() + &long + "\nafter\n"), &[&longest]),
         ] {
-            let (mut expected, mut found) = (Vec::new(), Vec::new());
+            let mut expected = Vec::new();
+            let mut found = Vec::new();
             for line in lines {
                 append_record(&mut expected, line.as_bytes(), &end);
             }

@@ -81,7 +81,8 @@ mod tests {
             (READ_SIZE, PAUSE / 10, false),
             (4096, PAUSE * 10, false),
         ] {
-            let (mut flood, start) = (ReadBatcher::default(), Instant::now());
+            let mut flood = ReadBatcher::default();
+            let start = Instant::now();
             flood.record_read(bytes, start);
             assert!(!flood.is_paused());
             flood.record_read(bytes, start + apart);
@@ -93,7 +94,8 @@ mod tests {
 
     #[test]
     fn quiet_container_has_no_buffer_or_deadline() {
-        let (mut flood, start) = (ReadBatcher::default(), Instant::now());
+        let mut flood = ReadBatcher::default();
+        let start = Instant::now();
         flood.buffers();
         flood.record_read(80, start);
         flood.advance(start);

@@ -188,7 +188,8 @@ pub(crate) fn clone_source(mount: &Mount, subpath: Option<&Path>) -> Result<Owne
         openat(CWD, &source, flags, Mode::empty()).context(format_args!("opening {}", source.display()))?;
     if let Some(subpath) = subpath {
         opened = open_inside(&opened, subpath).map_err(|errno| {
-            let (subpath, target) = (subpath.display(), mount.destination().display());
+            let subpath = subpath.display();
+            let target = mount.destination().display();
             // Docker's clients match these phrases.
             let reason = match errno {
                 rustix::io::Errno::XDEV => "path concatenation escapes the base directory".to_owned(),

@@ -168,7 +168,8 @@ fn verify_cwd(cwd: &str) -> Result<(), Failure> {
 
 /// Switches user and groups but keeps the capabilities, which [`confine`] drops later.
 fn switch_user(process: &FinalProcess) -> Result<(), Failure> {
-    let (uid, gid) = (Uid::from_raw(process.uid), Gid::from_raw(process.gid));
+    let uid = Uid::from_raw(process.uid);
+    let gid = Gid::from_raw(process.gid);
     let groups: Vec<Gid> = process.groups.iter().copied().map(Gid::from_raw).collect();
     set_keep_capabilities(true).context("keeping capabilities")?;
     set_thread_groups(&groups).context("setting supplementary groups")?;

@@ -53,7 +53,8 @@ pub(crate) fn unmount_all(fs_type: &str) -> Result<(), Failure> {
 /// Returns the mount point of the outermost mount that hides `hidden` or one of its ancestors.
 fn find_cover<'a>(hidden: &'a Mount<'a>, mounts: &'a [Mount<'a>]) -> Option<&'a Path> {
     let mut cover = None;
-    let (mut current, mut child) = (hidden, None::<&Mount<'_>>);
+    let mut current = hidden;
+    let mut child = None::<&Mount<'_>>;
     loop {
         let path = child.map_or(&hidden.mount_point, |mount| &mount.mount_point);
         let hides = |mount: &&Mount<'_>| {

@@ -88,7 +88,8 @@ impl MountTree {
         }
         let missing = Vec::from_iter(target.ancestors().take_while(|path| self.open(path).is_none()));
         for path in missing.into_iter().rev() {
-            let (parent, name) = (self.open(path.parent()?)?, path.file_name()?);
+            let parent = self.open(path.parent()?)?;
+            let name = path.file_name()?;
             let mode = Mode::from_raw_mode(if path == target { 0o1777 } else { 0o755 });
             rustix::fs::mkdirat(&parent, name, mode).ok()?;
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -200,7 +201,8 @@ mod tests {
 
     #[test]
     fn resolves_symlinks_within_root_even_if_dangling() {
-        let (image, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let image = tempfile::tempdir().unwrap();
+        let volume = tempfile::tempdir().unwrap();
         fs::create_dir(image.path().join("etc")).unwrap();
         fs::create_dir(image.path().join("run")).unwrap();
         for (link, target) in [
@@ -237,7 +239,8 @@ mod tests {
 
     #[test]
     fn a_new_tmpfs_mount_point_is_writable_for_everyone_unless_it_is_in_a_volume() {
-        let (image, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let image = tempfile::tempdir().unwrap();
+        let volume = tempfile::tempdir().unwrap();
         let tree = MountTree {
             mounted: vec![
                 ("/".into(), open_path(image.path()).ok()),

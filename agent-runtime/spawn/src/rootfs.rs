@@ -202,7 +202,8 @@ impl Layers<'_> {
         let lowers = lowers.context("opening the layers")?;
         let mut options = format!("lowerdir={}", lowers.join(":"));
         if let Some((upper, work)) = self.writable {
-            let (upper, work) = (name(upper), name(work));
+            let upper = name(upper);
+            let work = name(work);
             options += &format!(
                 ",upperdir={},workdir={}",
                 upper.context("opening the upper layer")?,
@@ -260,7 +261,8 @@ fn make_directory_in_root(path: &Path) -> Result<(), Failure> {
 /// On v1, returns a detached mount of the container's cgroup directories, for [`attach_cgroups`]. They
 /// may be writable only for a privileged container, since root in the container could then raise its own limits.
 pub(crate) fn stage_cgroups(request: &CreateRequest) -> Result<Option<OwnedFd>, Failure> {
-    let (cgroup, writable) = (&request.cgroup, request.writable_cgroups);
+    let cgroup = &request.cgroup;
+    let writable = request.writable_cgroups;
     if request.rootless {
         // A user namespace cannot unmount the host's mounts. There, `libcontainer` leaves a read-only hierarchy alone.
         sys::unshare_cgroups().context("hiding the cgroup mounts")?;

@@ -34,7 +34,8 @@ pub(crate) struct UserNamespace {
 impl UserNamespace {
     /// Creates or opens the namespace, and makes `config` refer to all existing namespaces by open descriptors.
     pub(crate) fn open(range: IdRange, config: &mut Spec) -> Result<Self, Failure> {
-        let (mut user, mut joined) = (None, Vec::new());
+        let mut user = None;
+        let mut joined = Vec::new();
         let namespaces = config
             .linux_mut()
             .iter_mut()

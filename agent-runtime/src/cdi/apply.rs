@@ -165,7 +165,8 @@ fn convert_hooks(cdi_hooks: &[&CdiHook]) -> Result<Option<oci::Hooks>, SpecError
     if cdi_hooks.is_empty() {
         return Ok(None);
     }
-    let (mut runtime, mut container) = (Vec::new(), Vec::new());
+    let mut runtime = Vec::new();
+    let mut container = Vec::new();
     for hook in cdi_hooks {
         let stage = match hook.hook_name.as_str() {
             "prestart" | "createRuntime" => &mut runtime,

@@ -115,8 +115,10 @@ fn later_directories_win_and_duplicates_are_rejected() {
                 [{{"name": "a", "containerEdits": {{"env": ["FROM={variable}"]}}}}]}}"#
         )
     };
-    let (etc, run) = (file("x.com/y", "etc"), file("x.com/y", "run"));
-    let (one, two) = (file("x.com/twice", "1"), file("x.com/twice", "2"));
+    let etc = file("x.com/y", "etc");
+    let run = file("x.com/y", "run");
+    let one = file("x.com/twice", "1");
+    let two = file("x.com/twice", "2");
     let first = directory(&[("a.json", &etc), ("b.json", &one), ("c.json", &two)]);
     let second = directory(&[("a.json", &run)]);
     let directories = [first.path().to_owned(), second.path().to_owned()];

@@ -18,7 +18,8 @@ enum Collection {
 /// Parses a single YAML document. Keys with a null value are omitted.
 pub(super) fn read(text: &str) -> Result<Value, String> {
     let mut parser = Parser::new_from_str(text);
-    let (mut stack, mut root) = (Vec::new(), None);
+    let mut stack = Vec::new();
+    let mut root = None;
     while let Some(event) = parser.next_event() {
         let (event, span) =
             event.map_err(|error| format!("line {}: {}", error.marker().line(), error.info()))?;

@@ -17,7 +17,8 @@ pub(crate) fn as_mapped_root<T: Send>(
         return Ok(work());
     };
     let switched = || {
-        let (held, dumpable) = (capabilities(None)?, rustix::process::dumpable_behavior()?);
+        let held = capabilities(None)?;
+        let dumpable = rustix::process::dumpable_behavior()?;
         setfsgid(Gid::from_raw(first));
         setfsuid(Uid::from_raw(first));
         // The change has cleared the thread's capabilities for files, and reset the process's setting for core dumps.

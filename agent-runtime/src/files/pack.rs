@@ -393,9 +393,8 @@ impl<'a, W: Write> Packer<'a, W> {
 
 /// Encodes a PAX record. It starts with its own length, which includes the digits of that length.
 fn pax_record(key: &str, value: &[u8]) -> Vec<u8> {
-    let (rest, digits) = (key.len() + value.len() + " =\n".len(), |number: usize| {
-        number.to_string().len()
-    });
+    let rest = key.len() + value.len() + " =\n".len();
+    let digits = |number: usize| number.to_string().len();
     let length = rest + digits(rest + digits(rest));
     [format!("{length} {key}=").as_bytes(), value, b"\n"].concat()
 }

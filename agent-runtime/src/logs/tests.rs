@@ -331,7 +331,8 @@ async fn follows_single_file_log() {
 fn a_rotation_after_the_listing_does_not_hide_the_oldest_file() {
     let mut writer = Writer::new();
     writer.write("first\n");
-    let (files, mut has_rotated) = (files::LogFiles::new(&writer.directory, ID), false);
+    let files = files::LogFiles::new(&writer.directory, ID);
+    let mut has_rotated = false;
     let oldest = files.generations().unwrap()[0].1;
     let opened = files.between_rotations(|listing| {
         if !std::mem::replace(&mut has_rotated, true) {

@@ -33,7 +33,8 @@ pub fn block_devices(spec: &ContainerSpec) -> Result<BTreeMap<PathBuf, (u32, u32
                 "expected a disk, found {path}, which is not a block device"
             )));
         }
-        let (major, minor) = (major(metadata.rdev()), minor(metadata.rdev()));
+        let major = major(metadata.rdev());
+        let minor = minor(metadata.rdev());
         if Path::new(&format!("/sys/dev/block/{major}:{minor}/partition")).exists() {
             return Err(spec_error(format!(
                 "{path} is a partition, but the kernel only limits whole disks: use the disk instead"
@@ -67,7 +68,8 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Result<Option<oci::LinuxBlockIo>, Sp
     };
     let limits = |limit: fn(&DeviceIo) -> Option<u64>| {
         let devices = config.devices.iter().filter_map(|io| {
-            let ((major, minor), rate) = (numbers(io)?, limit(io)?);
+            let (major, minor) = numbers(io)?;
+            let rate = limit(io)?;
             let device = oci::LinuxThrottleDeviceBuilder::default()
                 .major(major)
                 .minor(minor);
@@ -76,7 +78,8 @@ pub(super) fn build(inputs: &Inputs<'_>) -> Result<Option<oci::LinuxBlockIo>, Sp
         Some(devices.collect::<Vec<_>>()).filter(|devices| !devices.is_empty())
     };
     let weights = config.devices.iter().filter_map(|io| {
-        let ((major, minor), weight) = (numbers(io)?, io.weight?);
+        let (major, minor) = numbers(io)?;
+        let weight = io.weight?;
         let device = oci::LinuxWeightDeviceBuilder::default().major(major).minor(minor);
         device.weight(weight).build().ok()
     });

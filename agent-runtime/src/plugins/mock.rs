@@ -67,7 +67,8 @@ impl MockPlugin {
 
 /// Serves one request.
 pub(crate) async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, state: Arc<Mutex<MockState>>) {
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
     }
@@ -99,7 +100,8 @@ impl MockState {
     fn respond(&mut self, method: &str, request: &Value) -> Value {
         self.calls.push(method.to_owned());
         let text = |key: &str| request[key].as_str().unwrap_or_default().to_owned();
-        let (name, id) = (text("Name"), text("ID"));
+        let name = text("Name");
+        let id = text("ID");
         let exists = self.volumes.contains_key(&name);
         match method {
             "Activate" => json!({"Implements": ["VolumeDriver"]}),

@@ -86,7 +86,9 @@ async fn uses_mutual_tls() {
         std::fs::write(dir.path().join(format!("{name}-key.pem")), key).unwrap();
         generated
     };
-    let (server, client, _) = (identity("server"), identity("client"), identity("stranger"));
+    let server = identity("server");
+    let client = identity("client");
+    identity("stranger");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(client.cert.der().clone()).unwrap();

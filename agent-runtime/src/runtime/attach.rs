@@ -42,7 +42,8 @@ impl Runtime {
         };
         let shim = self.connect_for_attach(id).await?;
         let pipe = || pipe_with(PipeFlags::CLOEXEC).map_err(|errno| shim_error(errno.into()));
-        let ((stdout, stdout_write), (stderr, stderr_write)) = (pipe()?, pipe()?);
+        let (stdout, stdout_write) = pipe()?;
+        let (stderr, stderr_write) = pipe()?;
         let request = Request::Attach { replay: spec.replay };
         let pipes = [stdout_write.as_fd(), stderr_write.as_fd()];
         let reply = shim.call_for_descriptors(&request, &pipes).await;

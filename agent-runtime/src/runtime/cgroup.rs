@@ -210,10 +210,8 @@ pub(super) fn probe(mountinfo: &str, v2_controllers: impl Fn(&Path) -> Vec<Strin
         };
         let mount_point = PathBuf::from(before.split(' ').nth(4).unwrap_or_default());
         let mut fields = after.split(' ');
-        let (kind, options) = (
-            fields.next().unwrap_or_default(),
-            fields.nth(1).unwrap_or_default(),
-        );
+        let kind = fields.next().unwrap_or_default();
+        let options = fields.nth(1).unwrap_or_default();
         if !mount_point.starts_with(ROOT) || v1.iter().any(|known| known.mount_point == mount_point) {
             continue;
         }
@@ -283,7 +281,8 @@ mod tests {
     fn ignores_shadowed_cgroup_mounts() {
         let actual_device = std::fs::metadata("/proc").unwrap().dev();
         let line = |device: u64, path: &str| {
-            let (major, minor) = (major(device), minor(device));
+            let major = major(device);
+            let minor = minor(device);
             format!("1 0 {major}:{minor} / {path} rw - cgroup cgroup rw,memory")
         };
         let seen = line(actual_device, "/proc");

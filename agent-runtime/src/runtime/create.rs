@@ -162,7 +162,8 @@ impl Runtime {
         let spec = Arc::new(spec);
         let rootfs = self.write_bundle(&spec, directory, rootfs).await?;
         self.inner.crash_point("shoald.create.4-bundle-written");
-        let (inner, id) = (Arc::clone(&self.inner), spec.id.clone());
+        let inner = Arc::clone(&self.inner);
+        let id = spec.id.clone();
         let launched = unblock(move || launch_shim(&inner, &id, rootfs)).await;
         launched.map_err(io_error(&spec, "starting its shim"))?.detach();
         let spawn = self.inner.spawn.descriptor();
@@ -254,7 +255,9 @@ impl Runtime {
         let apparmor = self.inner.apparmor.profile_for(spec).await;
         let apparmor = apparmor.map_err(CreateError::from_spec)?;
         let volumes = Box::pin(super::volumes::ensure(&self.inner, spec, &rootfs)).await?;
-        let (inner, spec, directory) = (Arc::clone(&self.inner), Arc::clone(spec), directory.clone());
+        let inner = Arc::clone(&self.inner);
+        let spec = Arc::clone(spec);
+        let directory = directory.clone();
         let id = spec.id.clone();
         let filled = tokio::task::spawn_blocking(move || {
             let mut spec = Arc::unwrap_or_clone(spec);

@@ -123,7 +123,9 @@ impl Runtime {
         directory: &RunDir,
         exec: &ExecSpec,
     ) -> Result<FinalProcess, ExecError> {
-        let (id, directory, exec) = (id.clone(), directory.clone(), exec.clone());
+        let id = id.clone();
+        let directory = directory.clone();
+        let exec = exec.clone();
         let failed_id = id.clone();
         let available_caps = self.inner.kernel.capabilities;
         let built = tokio::task::spawn_blocking(move || {

@@ -107,7 +107,8 @@ impl Runtime {
         path: &str,
         name: Option<String>,
     ) -> Result<(PathStat, FileStream), FilesError> {
-        let (path, at) = (ContainerPath::parse(path)?, at.into());
+        let path = ContainerPath::parse(path)?;
+        let at = at.into();
         let root = self.open_root(&at).await?;
         let resolved = run_blocking(move || {
             let stat = path.stat(&root.directory)?;

@@ -110,9 +110,11 @@ fn write_all(files: impl Iterator<Item = (PathBuf, String)>) -> Result<(), Limit
 fn settings(inputs: &LimitInputs<'_>) -> Result<Vec<Setting>, SpecError> {
     let (memory, cpu, pids) = check_limits(inputs)?;
     let memory = memory.unwrap_or_default();
-    let (limit, swap) = (memory.limit(), memory.swap().filter(|swap| *swap >= 0));
+    let limit = memory.limit();
+    let swap = memory.swap().filter(|swap| *swap >= 0);
     let cpu = cpu.unwrap_or_default();
-    let (quota, period) = (cpu.quota(), cpu.period().unwrap_or(DEFAULT_PERIOD));
+    let quota = cpu.quota();
+    let period = cpu.period().unwrap_or(DEFAULT_PERIOD);
     let pids = pids.map_or_else(|| "max".to_owned(), |pids| pids.limit().to_string());
     let mut settings: Vec<Setting> = Vec::new();
     if inputs.host.cgroups.version == CgroupVersion::V2 {

@@ -132,7 +132,9 @@ pub(super) async fn release(inner: &Arc<Inner>, names: &BTreeSet<String>) {
 
 /// Returns a future that does not keep the runtime open while it waits for the plugin.
 fn release_one(inner: &Arc<Inner>, name: String) -> impl Future<Output = Result<(), VolumeError>> + use<> {
-    let (runtime, volumes, volume) = (Arc::downgrade(inner), inner.volumes.clone(), name.clone());
+    let runtime = Arc::downgrade(inner);
+    let volumes = inner.volumes.clone();
+    let volume = name.clone();
     // Check the specs, which also cover the containers that are being created.
     let is_used = move || {
         let Some(inner) = runtime.upgrade() else {

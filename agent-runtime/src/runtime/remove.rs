@@ -82,7 +82,8 @@ impl Runtime {
             && group.hierarchies.is_empty()
             && !process.exits_within(cgroup::KILL_TIMEOUT).await
         {
-            let (id, pid) = (id.clone(), process.pid);
+            let id = id.clone();
+            let pid = process.pid;
             return Err(RemoveError::Stuck { id, pid });
         }
         // Usually no process is left, and removing the cgroup proves that.

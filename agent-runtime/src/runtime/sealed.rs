@@ -63,7 +63,8 @@ mod tests {
     #[test]
     fn copy_is_of_opened_file_and_immutable() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, upgrade) = (dir.path().join("spawn"), dir.path().join("upgrade"));
+        let path = dir.path().join("spawn");
+        let upgrade = dir.path().join("upgrade");
         fs::write(&path, "old").unwrap();
         let program = SealedProgram::open(&path).unwrap();
         fs::write(&upgrade, "new").unwrap();

@@ -51,7 +51,8 @@ pub(super) async fn ensure(
     rootfs: &Rootfs,
 ) -> Result<BTreeMap<String, PathBuf>, CreateError> {
     inner.volumes.await_installs().await;
-    let (mut directories, mut from_plugins) = (BTreeMap::new(), Vec::new());
+    let mut directories = BTreeMap::new();
+    let mut from_plugins = Vec::new();
     for (index, mount) in spec
         .mounts
         .iter()
@@ -87,7 +88,8 @@ pub(super) async fn ensure(
             plugin_mounts::write(&inner.run_dir(&spec.id), &from_plugins).map_err(|error| failed(&error))?;
         } else {
             if volume_spec.is_project && volume.options.is_empty() {
-                let (subpath, nested) = (subpath(mount).map(Path::to_owned), nested_targets(spec, mount));
+                let subpath = subpath(mount).map(Path::to_owned);
+                let nested = nested_targets(spec, mount);
                 let prepared = inner
                     .volumes
                     .prepare_project_mount(name, subpath.unwrap_or_default(), nested);
@@ -110,7 +112,9 @@ pub(super) async fn ensure(
 
 /// Copies the image's files at the mount's target into its volume if that is empty, unless the mount has `nocopy`.
 async fn populate(inner: &Inner, mount: &Mount, rootfs: &Rootfs) -> Result<(), PopulateError> {
-    let (volumes, name, lowers) = (&inner.volumes, &mount.source, &rootfs.lowers);
+    let volumes = &inner.volumes;
+    let name = &mount.source;
+    let lowers = &rootfs.lowers;
     match subpath(mount) {
         _ if mount.options.iter().any(|option| option == "nocopy") => Ok(()),
         Some(subpath) => {
@@ -177,7 +181,8 @@ pub(super) fn volume_names(directory: &RunDir) -> BTreeSet<String> {
 pub(super) async fn release(inner: &Arc<Inner>, names: BTreeSet<String>) {
     plugin_mounts::release(inner, &names).await;
     for name in names {
-        let (runtime, volume) = (Arc::clone(inner), name.clone());
+        let runtime = Arc::clone(inner);
+        let volume = name.clone();
         let is_used = move || {
             // If the containers cannot be listed, assume that the volume is in use.
             let ids = runtime.container_ids();

@@ -75,7 +75,9 @@ impl Runtime {
     /// # Errors
     /// Fails if the container has processes and its spec cannot be read.
     pub async fn writes(&self, id: &ContainerId) -> io::Result<ContainerWrites> {
-        let (directory, inner, id) = (self.inner.run_dir(id), Arc::clone(&self.inner), id.clone());
+        let directory = self.inner.run_dir(id);
+        let inner = Arc::clone(&self.inner);
+        let id = id.clone();
         unblock(move || {
             let processes = inner.members(&id);
             if processes.is_empty() {
@@ -104,7 +106,9 @@ impl Runtime {
 fn location(mountinfo: &str, target: &Path) -> Option<PathBuf> {
     mountinfo.lines().rev().find_map(|line| {
         let mut fields = line.split(' ').skip(2);
-        let (device, root, point) = (fields.next()?, fields.next()?, fields.next()?);
+        let device = fields.next()?;
+        let root = fields.next()?;
+        let point = fields.next()?;
         (Path::new(&point.replace("\\040", " ")) == target).then(|| format!("{device}{root}").into())
     })
 }

@@ -135,7 +135,8 @@ impl Prologue {
         };
         let mut body = match audit {
             AUDIT_X86_64 => {
-                let (native, x32) = (checks_for(Arch::X86_64), checks_for(Arch::X32));
+                let native = checks_for(Arch::X86_64);
+                let x32 = checks_for(Arch::X32);
                 if native.is_empty() && x32.is_empty() {
                     return Vec::new();
                 }

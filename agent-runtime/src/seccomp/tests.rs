@@ -165,7 +165,8 @@ fn x86_programs_get_no_crypto_socket_from_the_direct_call() {
             },
         )
     };
-    let (socket, socketcall) = (359, 102);
+    let socket = 359;
+    let socketcall = 102;
     assert_eq!(
         [2, 38, 40].map(|family| call(socket, family)),
         [ALLOW, EPERM, EPERM]

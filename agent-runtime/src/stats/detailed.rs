@@ -218,7 +218,8 @@ fn parse_io_stat_v2(text: &str, keys: [(&str, &str); 2]) -> Vec<BlockCount> {
     let counts = text.lines().filter_map(|line| {
         let (device, numbers) = line.split_once(' ')?;
         let (major, minor) = device.split_once(':')?;
-        let (major, minor) = (major.parse().ok()?, minor.parse().ok()?);
+        let major = major.parse().ok()?;
+        let minor = minor.parse().ok()?;
         let numbers: BTreeMap<&str, &str> = numbers
             .split(' ')
             .filter_map(|pair| pair.split_once('='))

@@ -80,7 +80,8 @@ impl LayeredRoot {
     fn walk(&self, path: &str, limit: u64) -> Result<Vec<u8>, Failure> {
         let mut pending = components(OsStr::new(path));
         let mut stack: Vec<MergedDir> = Vec::new();
-        let (mut links, mut steps) = (0u32, 0u32);
+        let mut links = 0u32;
+        let mut steps = 0u32;
         while let Some(name) = pending.pop() {
             steps += 1;
             if steps > MAX_COMPONENTS {

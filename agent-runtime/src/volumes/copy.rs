@@ -70,8 +70,10 @@ impl Volumes {
         let is_mounted = volume.is_plugin() || !volume.options.is_empty() || volume.mountpoint.is_symlink();
         let volume_lock = self.shared.mount_lock(name);
         let _guard = volume_lock.lock().await;
-        let (shared, subpath) = (Arc::clone(&self.shared), subpath.to_owned());
-        let (lowers, path) = (lowers.to_vec(), path.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let subpath = subpath.to_owned();
+        let lowers = lowers.to_vec();
+        let path = path.to_owned();
         let work = move || {
             // A mounted file system may hang, which must not block other volumes.
             let _guard = (!is_mounted).then(|| shared.lock());

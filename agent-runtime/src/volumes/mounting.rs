@@ -129,7 +129,8 @@ impl Volumes {
 impl Shared {
     fn set_options(&self, name: &str, spec: VolumeSpec) -> Result<(), VolumeError> {
         let _guard = self.lock();
-        let (directory, name) = (self.dir.join(name), name.to_owned());
+        let directory = self.dir.join(name);
+        let name = name.to_owned();
         let mut record = VolumeRecord::read(&directory, &name)?;
         if record.options == spec.options {
             return Ok(());
@@ -159,7 +160,8 @@ impl Shared {
 }
 
 async fn mount(volume: &Volume) -> Result<(), MountError> {
-    let (options, mount_point) = (volume.options.clone(), volume.mountpoint.clone());
+    let options = volume.options.clone();
+    let mount_point = volume.mountpoint.clone();
     let call = blocking(move || match is_mounted(&mount_point)? {
         true => Ok(None),
         false => options::mount_call(&options, resolve),

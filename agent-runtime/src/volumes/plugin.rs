@@ -261,7 +261,8 @@ impl Volumes {
         else {
             return Ok(None);
         };
-        let (state, plugin) = (&self.shared.plugin, record.driver.clone());
+        let state = &self.shared.plugin;
+        let plugin = record.driver.clone();
         match state.prober.probe(&path).await {
             // Another device means that the plugin has unmounted or replaced the file system.
             MountState::Present { device: found, .. } if found == device && boot == state.boot => {

@@ -27,7 +27,8 @@ async fn open(dir: &TempDir) -> Volumes {
 /// Returns a store with the volume `data` of the plugin `mock`.
 async fn with_volume() -> (TempDir, MockPlugin, Volumes) {
     let dir = tempfile::tempdir().unwrap();
-    let (mock, volumes) = (MockPlugin::start(dir.path(), "mock"), open(&dir).await);
+    let mock = MockPlugin::start(dir.path(), "mock");
+    let volumes = open(&dir).await;
     let volume = volumes.ensure("data", spec("mock:latest")).await.unwrap();
     assert_eq!(
         (volume.driver.as_str(), volume.scope.as_str()),

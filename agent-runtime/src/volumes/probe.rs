@@ -49,7 +49,8 @@ impl Prober {
         if !lock(&self.0).insert(path.to_owned()) {
             return MountState::Unresponsive;
         }
-        let (running, target) = (Arc::clone(&self.0), path.to_owned());
+        let running = Arc::clone(&self.0);
+        let target = path.to_owned();
         let (sender, receiver) = tokio::sync::oneshot::channel();
         // The daemon's shutdown would wait for a thread of the blocking pool.
         let spawned = std::thread::Builder::new().spawn(move || {

@@ -89,7 +89,8 @@ impl VolumeRecord {
 
     /// Writes the record atomically.
     pub(super) fn write(&self, dir: &Path) -> Result<(), DiskError> {
-        let (path, new) = (dir.join("volume.json"), dir.join("volume.json.new"));
+        let path = dir.join("volume.json");
+        let new = dir.join("volume.json.new");
         let bytes = serde_json::to_vec(self)
             .map_err(std::io::Error::from)
             .on("write", &path)?;

@@ -114,7 +114,8 @@ impl Volumes {
     /// Fails on an invalid name.
     pub async fn place_of(&self, name: &str) -> Result<DataPlace, VolumeError> {
         self.run_blocking(name, |shared, name| {
-            let (dir, data) = (shared.dir.join(name), shared.dir.join(name).join(DATA));
+            let dir = shared.dir.join(name);
+            let data = shared.dir.join(name).join(DATA);
             let is_elsewhere = [&dir, &data]
                 .iter()
                 .any(|it| it.is_symlink() || folder::is_mount_point(it));
@@ -418,7 +419,8 @@ impl Shared {
 
     fn install(&self, home: &Path, suffix: &str) -> Result<Vec<String>, DiskError> {
         let _guard = self.lock();
-        let (copies, marker) = (read_plan(home)?, home.join(INSTALLING_FILE));
+        let copies = read_plan(home)?;
+        let marker = home.join(INSTALLING_FILE);
         let is_resumed = exists(&marker)?;
         if !is_resumed {
             copies.iter().try_for_each(StagedCopy::check_mounts)?;
@@ -501,7 +503,8 @@ impl StagedCopy {
     }
 
     fn seal(&self) -> Result<(), DiskError> {
-        let (dir, mut staged) = (self.base.join(&self.dir), PathBuf::from(DATA));
+        let dir = self.base.join(&self.dir);
+        let mut staged = PathBuf::from(DATA);
         if let Some(part) = &self.destination.part {
             staged.push(part);
             let data = self.data();
@@ -520,7 +523,8 @@ impl StagedCopy {
     }
 
     fn discard(&self, home: &Path) -> Result<(), DiskError> {
-        let (name, reserved) = (home.file_name().unwrap_or_default(), self.base.join(RESERVED_DIR));
+        let name = home.file_name().unwrap_or_default();
+        let reserved = self.base.join(RESERVED_DIR);
         if !self.is_mount_point && self.base.is_dir() {
             remove_tree(&self.base.join(name))?;
         } else if reserved.symlink_metadata().is_ok_and(|it| it.is_dir()) {

@@ -111,7 +111,8 @@ impl Shared {
             name: name.to_owned(),
             source,
         };
-        let (dir, staging) = (self.dir.join(name), self.dir.join(name).join(STAGING));
+        let dir = self.dir.join(name);
+        let staging = self.dir.join(name).join(STAGING);
         let mut record = match self.read_record(name) {
             Ok(record) => record,
             Err(VolumeError::NotFound { .. }) => {
@@ -156,7 +157,8 @@ impl Shared {
         source: &SeedSource,
     ) -> Result<(), DiskError> {
         let dir = self.dir.join(name);
-        let (staging, data) = (dir.join(STAGING), dir.join("_data"));
+        let staging = dir.join(STAGING);
+        let data = dir.join("_data");
         sync(&staging)?;
         let new = Files::scan(&staging, &mount_points(&record))?;
         // Read the volume last, to leave containers no time to write between the check and the replacement.

@@ -107,7 +107,8 @@ async fn populating_follows_the_link_to_a_mirror() {
             .file("full/file", b"x")
             .end(),
     )];
-    let (volumes, target) = (open(&scratch).await, scratch.path().join("mirror"));
+    let volumes = open(&scratch).await;
+    let target = scratch.path().join("mirror");
     let data = volumes
         .ensure("v", VolumeSpec::default())
         .await

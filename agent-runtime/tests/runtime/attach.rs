@@ -54,7 +54,8 @@ async fn read_until(session: &mut AttachSession, expected: &str) -> String {
 
 /// Reads stdout and stderr to EOF.
 async fn read_to_end(mut session: AttachSession) -> (Vec<u8>, Vec<u8>) {
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let read = async {
         while let Some(chunk) = session.output.next().await {
             match chunk.unwrap() {

@@ -29,7 +29,8 @@ async fn start_idle(world: &World) -> ContainerId {
 }
 
 pub(crate) async fn finish(mut session: ExecSession) -> (i32, String, String) {
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let read = async {
         while let Some(chunk) = session.output.next().await {
             match chunk.unwrap() {

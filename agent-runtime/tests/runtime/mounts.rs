@@ -21,10 +21,8 @@ fn mount(kind: MountKind, source: &Path, target: &str, read_only: bool) -> Mount
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mounts_files_and_sockets_at_missing_targets() {
     let world = World::new().await;
-    let (conf, socket) = (
-        world.directory.path().join("app.conf"),
-        world.directory.path().join("app.sock"),
-    );
+    let conf = world.directory.path().join("app.conf");
+    let socket = world.directory.path().join("app.sock");
     fs::write(&conf, "conf\n").unwrap();
     let _listener = UnixListener::bind(&socket).unwrap();
     let script = "cat /srv/new/app.conf; echo more >> /srv/new/app.conf; cat /etc/passwd; \

@@ -118,7 +118,8 @@ async fn paused_container_can_be_stopped_killed_and_removed() {
 async fn top_lists_only_container_processes() {
     let world = World::new().await;
     let spec = world.spec(&["sh", "-c", "sleep 1001 & sleep 1002 & wait"]);
-    let (id, other) = (spec.id.clone(), world.spec(&["sleep", "1003"]));
+    let id = spec.id.clone();
+    let other = world.spec(&["sleep", "1003"]);
     let other_id = other.id.clone();
     for spec in [spec, other] {
         let id = spec.id.clone();

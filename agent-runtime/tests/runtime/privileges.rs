@@ -83,7 +83,8 @@ async fn privileged_container_has_host_privileges() {
 async fn devices_are_limited_to_their_permissions() {
     let world = World::new().await;
     // Opening these devices requires no capability.
-    let (fuse, loops) = ("/dev/fuse", "c 10:237 r");
+    let fuse = "/dev/fuse";
+    let loops = "c 10:237 r";
     let script = "ls /dev/mine /dev/all/null /srv/mine; true < /dev/mine && echo reads; \
         true > /dev/mine && echo writes; \
         busybox mknod /tmp/loops c 10 237; true < /tmp/loops && echo by rule; busybox rm /tmp/loops";

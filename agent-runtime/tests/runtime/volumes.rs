@@ -51,7 +51,8 @@ fn is_mounted(config: &RuntimeConfig) -> bool {
 async fn an_exited_container_does_not_use_its_volume_during_its_removal() {
     let world = World::new().await;
     let spec = with_volume(&world, VolumeSpec::default(), &["true"]);
-    let (id, runtime) = (spec.id.clone(), world.runtime.clone());
+    let id = spec.id.clone();
+    let runtime = world.runtime.clone();
     runtime.create(spec).await.unwrap();
     // These lengthen the time between the deletions of the container's own files.
     let directory = world.config.run_dir.join("containers").join(id.as_str());

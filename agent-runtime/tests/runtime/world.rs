@@ -59,7 +59,8 @@ impl World {
         let archive = self.directory.path().join("links.tar");
         fs::write(&archive, layer(links)).unwrap();
         let file = tokio::fs::File::open(&archive).await.unwrap();
-        let (images, progress) = (self.runtime.images(), Progress::default());
+        let images = self.runtime.images();
+        let progress = Progress::default();
         let imported = images.import(file, ImportSpec::default(), &progress);
         PinnedImage {
             reference: "links:test".to_owned(),

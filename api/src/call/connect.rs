@@ -62,9 +62,11 @@ impl Target {
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(timeouts.ping)
             .keep_alive_while_idle(true);
-        let (to, target) = (address.clone(), self.clone());
+        let to = address.clone();
+        let target = self.clone();
         let connector = tower::service_fn(move |_: http::Uri| {
-            let (to, target) = (to.clone(), target.clone());
+            let to = to.clone();
+            let target = target.clone();
             async move {
                 let stream = TcpStream::connect(&to).await?;
                 stream.set_nodelay(true)?;

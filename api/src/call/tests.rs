@@ -70,7 +70,8 @@ async fn connects_to_first_reachable_manager_and_remembers_it() {
     let (_listener, silent) = bind_local().await;
     let (gone, refusing) = bind_local().await;
     drop(gone);
-    let (one, two) = (cluster.manager().await, cluster.manager().await);
+    let one = cluster.manager().await;
+    let two = cluster.manager().await;
     let managers = cluster.managers(&[&silent, &refusing, &one, &two]);
     assert_eq!(managers.connect().await.unwrap().address, one);
     let start = Instant::now();
@@ -127,9 +128,11 @@ async fn error_lists_every_address_and_cause() {
 
 #[tokio::test]
 async fn joining_node_trusts_only_token_root() {
-    let (ours, theirs) = (Cluster::new(1), Cluster::new(2));
+    let ours = Cluster::new(1);
+    let theirs = Cluster::new(2);
     let token = JoinToken::new(ours.root.certificate_pem(), "secret").unwrap();
-    let (one, other) = (ours.manager().await, theirs.manager().await);
+    let one = ours.manager().await;
+    let other = theirs.manager().await;
     let managers = Managers::joining(vec![one.clone()], &token).unwrap();
     assert_eq!(managers.connect().await.unwrap().address, one);
     let error = managers.connect_to(&other).await.unwrap_err();
@@ -143,7 +146,8 @@ async fn joining_node_trusts_only_token_root() {
 #[tokio::test]
 async fn failover_picks_another_manager_when_the_machine_accepts_no_connection() {
     let cluster = Cluster::new(1);
-    let (mute, other) = (cluster.manager().await, cluster.manager().await);
+    let mute = cluster.manager().await;
+    let other = cluster.manager().await;
     let (gone, refusing) = bind_local().await;
     drop(gone);
     let managers = cluster.managers(&[&refusing, &other]);

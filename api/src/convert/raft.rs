@@ -33,7 +33,8 @@ mod tests {
     #[test]
     fn envelope_round_trips_and_checks_cluster_id() {
         let mut ids = IdGen::from_number(1);
-        let (ours, other) = (ClusterId::mint(&mut ids), ClusterId::mint(&mut ids));
+        let ours = ClusterId::mint(&mut ids);
+        let other = ClusterId::mint(&mut ids);
         let mut message = Message {
             from: 1,
             to: 2,

@@ -141,7 +141,9 @@ impl ExternalRequest {
         if names == expected && identity.as_ref() == Some(&self.identity) && validity.issued() == self.now {
             return Ok(());
         }
-        let (cluster, [role, issued], holder) = (&self.organization, &self.units, &self.common_name);
+        let cluster = &self.organization;
+        let [role, issued] = &self.units;
+        let holder = &self.common_name;
         Err(BadCertificate::WrongNames {
             expected: format!("O={cluster}, OU={role} + OU={issued}, CN={holder} {expected:?}"),
             found: format!("{} {names:?}", certificate.subject()),

@@ -128,7 +128,8 @@ pub fn new_secret(ids: &mut IdGen) -> String {
 
 /// Compares two secrets in constant time. An empty secret never matches.
 pub fn secrets_match(expected: &str, presented: &str) -> bool {
-    let (a, b) = (Sha256::digest(expected), Sha256::digest(presented));
+    let a = Sha256::digest(expected);
+    let b = Sha256::digest(presented);
     let equal: bool = a.ct_eq(&b).into();
     equal & !expected.is_empty()
 }

@@ -110,7 +110,8 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Reply {
-        let (request, limits) = (request.map(Body::new), self.limits);
+        let request = request.map(Body::new);
+        let limits = self.limits;
         R::route(Arc::clone(&self.service), IncomingCall { request, limits })
     }
 }

@@ -28,8 +28,10 @@ const GROUPS: [(&str, &str); 6] = [
 
 /// Returns the command tree with that help.
 pub(crate) fn command() -> clap::Command {
-    let (root, mut list) = (Arguments::command(), String::new());
-    let (heading, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let root = Arguments::command();
+    let mut list = String::new();
+    let heading = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     for (title, names) in GROUPS {
         let _infallible = writeln!(list, "\n{heading}{title}:{heading:#}");
         for name in names.split(' ') {

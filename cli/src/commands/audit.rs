@@ -74,7 +74,9 @@ pub(crate) async fn run(client: &Client, args: AuditArgs) -> Result<()> {
     let mut remaining = args
         .tail
         .unwrap_or(if args.since.is_some() { u32::MAX } else { 100 });
-    let (mut audit, mut pages, mut warnings) = (client.connect().await?.audit(), Vec::new(), BTreeSet::new());
+    let mut audit = client.connect().await?.audit();
+    let mut pages = Vec::new();
+    let mut warnings = BTreeSet::new();
     while remaining > 0 {
         query.limit = remaining.min(MAX_RECORDS);
         let page = audit.list(query.clone()).await.map_err(rpc_error)?.into_inner();
@@ -89,10 +91,8 @@ pub(crate) async fn run(client: &Client, args: AuditArgs) -> Result<()> {
     }
     let mut listing = Listing::new(COLUMNS);
     for it in pages.into_iter().rev().flatten() {
-        let (time, exact) = (
-            rfc3339(WallTime(it.wall - it.wall % 1_000_000_000)),
-            rfc3339_nanos(WallTime(it.wall)),
-        );
+        let time = rfc3339(WallTime(it.wall - it.wall % 1_000_000_000));
+        let exact = rfc3339_nanos(WallTime(it.wall));
         let row = [
             it.id,
             time,

@@ -65,7 +65,8 @@ pub(crate) struct BuildArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: BuildArgs) -> Result<()> {
-    let (node, quiet) = (args.node.clone(), args.quiet);
+    let node = args.node.clone();
+    let quiet = args.quiet;
     let job = job_from_args(args)?;
     let connection = node.apply_to(client).connect().await?;
     let image = job.execute(&connection, quiet).await?;

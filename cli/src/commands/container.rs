@@ -146,7 +146,8 @@ pub(crate) async fn start(client: &Client, args: StartArgs) -> Result<()> {
             ));
         };
         let container = args.of.container(container);
-        let (interactive, keys) = (args.interactive, args.detach_keys);
+        let interactive = args.interactive;
+        let keys = args.detach_keys;
         return Box::pin(start_attached(&connection, container, interactive, keys)).await;
     }
     for_each_name(&args.containers, async |name| {
@@ -359,7 +360,8 @@ pub(crate) async fn port(client: &Client, args: PortArgs) -> Result<()> {
     let published = &service.endpoint.ports;
     let Some(requested) = &args.port else {
         let lines = published.iter().map(|port| {
-            let (target, protocol) = (port.target, port.protocol.name());
+            let target = port.target;
+            let protocol = port.protocol.name();
             format!("{target}/{protocol} -> {}\n", host_address(port))
         });
         return print(&lines.collect::<String>());

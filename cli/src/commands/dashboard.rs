@@ -110,7 +110,8 @@ impl Tunnels {
     async fn serve(self: &Arc<Self>, listener: TcpListener) -> Result<()> {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
-            let (permit, tunnels) = (Arc::clone(&permits).acquire_owned().await?, Arc::clone(self));
+            let permit = Arc::clone(&permits).acquire_owned().await?;
+            let tunnels = Arc::clone(self);
             let Ok((socket, _)) = listener.accept().await else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
@@ -174,7 +175,8 @@ impl Tunnels {
         if timeout(FAILOVER_TIMEOUT, manager.changed()).await.is_err() {
             return;
         }
-        let (node, (outgoing, requests)) = (manager.borrow().clone(), mpsc::channel(STREAM_CHUNKS));
+        let node = manager.borrow().clone();
+        let (outgoing, requests) = mpsc::channel(STREAM_CHUNKS);
         let tunnel = async {
             match self
                 .connection()

@@ -31,7 +31,8 @@ pub(crate) async fn run(client: &Client, args: DebugBundleArgs) -> Result<()> {
         args.output.as_os_str() != "-",
         "the bundle cannot go to standard output; name a file"
     );
-    let (connection, path) = (&client.connect().await?, args.output.display());
+    let connection = &client.connect().await?;
+    let path = args.output.display();
     let mut options = File::options();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -53,7 +54,8 @@ pub(crate) async fn run(client: &Client, args: DebugBundleArgs) -> Result<()> {
         ("problems.txt".to_owned(), problems),
         ("nodes.txt".to_owned(), nodes),
     ];
-    let (mut parts, mut has_any) = (stream::iter(summaries).chain(logs.buffered(CONCURRENCY)), false);
+    let mut parts = stream::iter(summaries).chain(logs.buffered(CONCURRENCY));
+    let mut has_any = false;
     while let Some((name, text)) = parts.next().await {
         has_any |= text.is_ok();
         let text = text.unwrap_or_else(|error| {

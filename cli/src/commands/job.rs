@@ -233,7 +233,8 @@ async fn scheduled_job(connection: &Connection, job: &JobArg) -> Result<Service>
 }
 
 fn find_run(job: &Service, number: u64) -> Result<&JobRun> {
-    let (name, runs) = (&job.spec.name, &job.automation.job.runs);
+    let name = &job.spec.name;
+    let runs = &job.automation.job.runs;
     runs.iter()
         .find(|run| run.number == number)
         .with_context(|| match runs.first().zip(runs.last()) {

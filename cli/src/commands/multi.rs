@@ -28,7 +28,8 @@ pub(crate) struct Lookup<T> {
 
 impl<T> Lookup<T> {
     pub(crate) async fn resolve(names: Vec<String>, find: impl AsyncFn(String) -> Result<T>) -> Self {
-        let (mut objects, mut failures) = (Vec::new(), Failures::default());
+        let mut objects = Vec::new();
+        let mut failures = Failures::default();
         for name in names {
             objects.extend(failures.record(find(name).await));
         }

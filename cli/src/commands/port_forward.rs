@@ -48,7 +48,8 @@ pub(crate) struct PortForwardArgs {
 pub(crate) async fn run(client: &Client, args: PortForwardArgs) -> Result<()> {
     find_task(&client.connect().await?, &args.target).await?;
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let (mut servers, mut lines) = (Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut lines = Vec::new();
     for (local, port) in args.ports {
         let address = SocketAddr::new(args.address, local);
         let listener = TcpListener::bind(address)
@@ -85,11 +86,9 @@ async fn serve(
                 "shoal: connection from {peer} waits until one of {MAX_CONNECTIONS} others is closed at both ends"
             ));
         }
-        let (permit, client, target) = (
-            Arc::clone(permits).acquire_owned().await?,
-            client.clone(),
-            target.to_owned(),
-        );
+        let permit = Arc::clone(permits).acquire_owned().await?;
+        let client = client.clone();
+        let target = target.to_owned();
         tokio::spawn(async move {
             if let Err(error) = forward(socket, &client, &target, port).await {
                 note_line(&format!("shoal: connection from {peer}: {error:#}"));

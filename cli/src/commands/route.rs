@@ -121,10 +121,8 @@ pub(crate) async fn warn_of_bad_certificates(connection: &Connection, services: 
         .into_iter()
         .filter(|summary| services.contains(&summary.service));
     let warnings = own.filter_map(|summary| {
-        let (route, error) = (
-            HttpRoute::try_from(summary.route?).ok()?,
-            summary.certificate?.error,
-        );
+        let route = HttpRoute::try_from(summary.route?).ok()?;
+        let error = summary.certificate?.error;
         if error.is_empty() {
             return None;
         }

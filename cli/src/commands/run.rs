@@ -131,7 +131,8 @@ async fn create_container(
     if start_mode == StartMode::Never {
         spec.mode = shoal_core::model::Mode::Replicated { replicas: 0 };
     }
-    let (name, image) = (spec.name.clone(), spec.task.container.image.clone());
+    let name = spec.name.clone();
+    let image = spec.task.container.image.clone();
     let connection = client.connect().await?;
     super::support::check(&connection, &[&spec]).await?;
     let has_ingress_port = spec.ports.iter().any(|port| port.mode == PortMode::Ingress);

@@ -73,7 +73,8 @@ pub(crate) enum VolumeCommand {
 }
 
 pub(crate) async fn run(client: &Client, volumes: VolumeArgs) -> Result<()> {
-    let (cluster, node) = (client, volumes.node.name());
+    let cluster = client;
+    let node = volumes.node.name();
     let client = &volumes.node.apply_to(client);
     match volumes.verb {
         VolumeCommand::Create(args) => create::run(client, *args).await,

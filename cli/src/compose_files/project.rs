@@ -78,10 +78,8 @@ impl Project {
             .file_name()
             .map(|it| default_name(&it.to_string_lossy()))
             .filter(|it| !it.is_empty());
-        let (mut context, is_implied) = (
-            None,
-            args.files.is_empty() && std::env::var_os("COMPOSE_FILE").is_none(),
-        );
+        let mut context = None;
+        let is_implied = args.files.is_empty() && std::env::var_os("COMPOSE_FILE").is_none();
         // In a subfolder, the project's variables were not known yet.
         if is_implied
             && files
@@ -101,9 +99,8 @@ impl Project {
             let Loaded {
                 name: stack, targets, ..
             } = outline(&mut files)?;
-            let (target, path) = (select(targets, name, stack.as_ref())?, |file: &str| {
-                dir.join(file).display().to_string()
-            });
+            let target = select(targets, name, stack.as_ref())?;
+            let path = |file: &str| dir.join(file).display().to_string();
             if let (None, Some(file)) = (&files.options.env_files, &target.env_file) {
                 files.options.env_files = Some(vec![path(file)]);
                 // `.env` may have listed files for development.

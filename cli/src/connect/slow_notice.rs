@@ -72,7 +72,9 @@ where
         if let Some(node) = &self.node {
             request.headers_mut().insert(NODE_HEADER, node.clone());
         }
-        let (daemon, delay, notified) = (self.daemon.clone(), self.delay, self.notified.clone());
+        let daemon = self.daemon.clone();
+        let delay = self.delay;
+        let notified = self.notified.clone();
         let response = self.inner.call(request);
         Box::pin(async move {
             tokio::pin!(response);

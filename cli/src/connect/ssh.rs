@@ -155,7 +155,8 @@ impl Destination {
             .take()
             .zip(child.stdin.take())
             .context("ssh has no pipes")?;
-        let (mut output, mut noise) = (BufReader::new(output), Vec::new());
+        let mut output = BufReader::new(output);
+        let mut noise = Vec::new();
         if !read_greeting(&mut output, &mut noise).await? {
             drop((output, input));
             return Err(self.error(&Output {
@@ -192,7 +193,8 @@ pub(super) async fn connect(destinations: &[Destination], context: Option<&str>)
         drop(Learned::Managers.save(context, &Vec::from_iter(all.iter().map(ToString::to_string))));
     }
     let connector = tower::service_fn(move |_| {
-        let (first, mut all) = (first.take(), all.clone());
+        let first = first.take();
+        let mut all = all.clone();
         async move {
             anyhow::Ok(TokioIo::new(match first {
                 Some(stream) => stream,
@@ -226,7 +228,8 @@ pub(crate) async fn dial_stdio() -> Result<()> {
         .await
         .map_err(|it| super::socket_error(&path, &it))?;
     crate::output::print(GREETING)?;
-    let ((mut reader, mut writer), mut output) = (stream.split(), tokio::io::stdout());
+    let (mut reader, mut writer) = stream.split();
+    let mut output = tokio::io::stdout();
     let mut input = BufReader::with_capacity(1 << 16, tokio::io::stdin());
     tokio::select! {
         result = tokio::io::copy_buf(&mut input, &mut writer) => result?,

@@ -163,7 +163,8 @@ impl ServiceProgress {
 
     /// Describes the last failure of the first slot that has not recovered yet.
     pub(super) fn unresolved_failure(&self) -> Option<String> {
-        let (service, newest) = (self.service.as_ref()?, self.newest_tasks());
+        let service = self.service.as_ref()?;
+        let newest = self.newest_tasks();
         let is_open = |slot: &Slot| newest.get(slot).is_some_and(|task| !is_done(task, service));
         let (slot, failures) = self.failures.iter().find(|(slot, _)| is_open(slot))?;
         let last = self.tasks.get(failures.last()?)?;

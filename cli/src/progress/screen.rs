@@ -46,7 +46,8 @@ impl Screen {
 /// Shortens the line so that the terminal's last column stays free: some terminals wrap as soon as that
 /// column is written.
 fn truncate(line: &str, size: Size) -> String {
-    let (line, width) = (one_line(line), usize::from(size.columns).saturating_sub(1));
+    let line = one_line(line);
+    let width = usize::from(size.columns).saturating_sub(1);
     if line.chars().count() <= width {
         return line;
     }

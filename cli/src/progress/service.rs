@@ -159,7 +159,8 @@ impl ServiceProgress {
 
     /// Returns a slot whose surplus or outdated task is on a node that is down, and has no replacement.
     pub(super) fn unreached_slot(&self) -> Option<&Slot> {
-        let (revision, newest) = (self.service.as_ref()?.revision, self.newest_tasks());
+        let revision = self.service.as_ref()?.revision;
+        let newest = self.newest_tasks();
         let is_unreached = |task: &&Task| {
             task.is_abandoned()
                 && (task.desired == DesiredState::Remove || task.revision != revision)

@@ -147,7 +147,8 @@ impl ServiceProgress {
                 && task.status.state == TaskState::Running
                 && task.desired <= DesiredState::Running
         };
-        let (new, old) = (done.len(), self.tasks.values().filter(runs_old_revision).count());
+        let new = done.len();
+        let old = self.tasks.values().filter(runs_old_revision).count();
         // Tasks of services other than jobs may complete too, if the restart policy allows it.
         let have_ended = new > 0 && done.iter().all(|task| task.status.state == TaskState::Complete);
         if old > 0 {

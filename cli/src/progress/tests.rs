@@ -153,7 +153,8 @@ impl World {
 #[test]
 fn converges_after_all_tasks_are_stable() {
     let mut world = World::new(2);
-    let (mut one, mut two) = (world.task(1), world.task(2));
+    let mut one = world.task(1);
+    let mut two = world.task(2);
     assert_eq!(world.send_task(&one), "");
     assert_eq!(world.set_state(&mut one, TaskState::Preparing), "");
     assert_eq!(world.set_state(&mut one, TaskState::Running), "");
@@ -201,7 +202,9 @@ fn tasks_of_drained_and_lost_nodes_are_not_waited_for() {
     let mut world = World::new(1);
     world.service.spec.mode = Mode::Global;
     world.send_service();
-    let (mut running, mut drained, mut lost) = (world.task(1), world.task(2), world.task(3));
+    let mut running = world.task(1);
+    let mut drained = world.task(2);
+    let mut lost = world.task(3);
     world.set_state(&mut running, TaskState::Running);
     drained.desired = DesiredState::Shutdown;
     world.set_state(&mut drained, TaskState::Shutdown);
@@ -376,7 +379,8 @@ fn update_counts_only_new_tasks_and_waits_for_completion() {
 #[test]
 fn scale_down_waits_for_surplus_tasks() {
     let mut world = World::new(1);
-    let (mut one, mut two) = (world.task(1), world.task(2));
+    let mut one = world.task(1);
+    let mut two = world.task(2);
     world.set_state(&mut one, TaskState::Running);
     world.set_state(&mut two, TaskState::Running);
     assert_eq!(world.advance(5), None);
@@ -587,7 +591,8 @@ fn global_job_ignores_lost_nodes() {
     world.service.spec.mode = Mode::GlobalJob;
     world.service.spec.task.restart.condition = RestartCondition::OnFailure;
     world.send_service();
-    let (mut one, mut two) = (world.task(1), world.task(2));
+    let mut one = world.task(1);
+    let mut two = world.task(2);
     world.set_state(&mut one, TaskState::Complete);
     world.set_state(&mut two, TaskState::Running);
     assert_eq!(world.advance(60), None);

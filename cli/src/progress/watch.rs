@@ -53,7 +53,8 @@ pub(crate) async fn watch_service<T>(
         snapshot: true,
         ..v1::WatchRequest::default()
     };
-    let (mut watch, mut exists) = (Watch::open(connection, request).await?, false);
+    let mut watch = Watch::open(connection, request).await?;
+    let mut exists = false;
     loop {
         for event in watch.next().await? {
             match event {

@@ -9,7 +9,9 @@ use shoal_core::model::{GpuChoice, GpuRequest};
 /// Capabilities are ignored: the node's CDI files determine which parts of the driver a container gets.
 pub(super) fn parse_gpus(text: &str) -> Result<GpuRequest, String> {
     let expected = || format!("expected all, a number or device=ID[,ID], found {text:?}");
-    let (mut vendor, mut count, mut ids) = (String::new(), None, Vec::new());
+    let mut vendor = String::new();
+    let mut count = None;
+    let mut ids = Vec::new();
     // Docker requires quotes around a list of devices, but the unquoted form is unambiguous.
     let mut in_device_list = false;
     for field in split_csv(text)? {

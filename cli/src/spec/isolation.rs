@@ -228,7 +228,8 @@ impl UpdateIsolation {
 }
 
 fn add_devices(container: &mut ContainerSpec, added: Vec<DeviceRef>) {
-    let (mut host_devices, mut cdi_names) = (Vec::new(), Vec::new());
+    let mut host_devices = Vec::new();
+    let mut cdi_names = Vec::new();
     for device in added {
         match device {
             DeviceRef::Host(device) => host_devices.push(device),
@@ -335,7 +336,8 @@ fn parse_security_option_name(text: &str) -> Result<SecurityOption, String> {
 fn parse_cpuset(text: &str) -> Result<String, String> {
     let is_range = |range: &str| {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last) = (first.parse::<u16>(), last.parse::<u16>());
+        let first = first.parse::<u16>();
+        let last = last.parse::<u16>();
         matches!((first, last), (Ok(first), Ok(last)) if first <= last)
     };
     if text.is_empty() || text.split(',').all(is_range) {

@@ -264,7 +264,8 @@ pub(crate) struct UpdateLists {
 impl UpdateLists {
     /// Returns a warning for each removal that matches nothing in the spec.
     pub(crate) fn unmatched(&self, spec: &ServiceSpec) -> Vec<String> {
-        let (task, container) = (&spec.task, &spec.task.container);
+        let task = &spec.task;
+        let container = &spec.task.container;
         let spread = |Preference::Spread(label): &Preference| format!("spread={label}");
         let hosts = container
             .extra_hosts

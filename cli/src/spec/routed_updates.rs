@@ -51,7 +51,8 @@ fn has_writable_data(spec: &ServiceSpec) -> bool {
 /// Returns whether an old and a new task of a slot can run together: they share no writable data, and need nothing of which a
 /// node may have too little.
 fn can_overlap(spec: &ServiceSpec) -> bool {
-    let (task, container) = (&spec.task, &spec.task.container);
+    let task = &spec.task;
+    let container = &spec.task.container;
     let holds_ports = container.network == NetworkMode::Host
         || container.network_service.is_some()
         || spec.ports.iter().any(|port| port.mode == PortMode::Host)

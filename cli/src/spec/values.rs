@@ -71,7 +71,8 @@ pub(crate) fn parse_extra_host(text: &str) -> Result<(String, String), String> {
 
 /// Splits a value such as `a=1,b=2` into fields. As in CSV, a field with commas is quoted: `a=1,"o=rw,sync"`.
 pub(super) fn split_csv(text: &str) -> Result<Vec<String>, String> {
-    let (mut fields, mut field) = (Vec::new(), String::new());
+    let mut fields = Vec::new();
+    let mut field = String::new();
     let mut quoted = false;
     let mut chars = text.chars().peekable();
     while let Some(ch) = chars.next() {

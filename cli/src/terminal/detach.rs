@@ -86,7 +86,8 @@ mod tests {
             (&["\x10", "\x03"], "\x10\x03", false),
         ] {
             let mut keys = DetachKeys::default();
-            let (mut got, mut detached) = (Vec::new(), false);
+            let mut got = Vec::new();
+            let mut detached = false;
             for part in typed {
                 let (data, now) = keys.filter(part.as_bytes());
                 got.extend(data);

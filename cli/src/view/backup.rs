@@ -97,7 +97,8 @@ pub(crate) fn restic_address(repository: &Repository) -> String {
 pub(crate) fn backup_listing(listed: v1::ListBackupsResponse, now: WallTime, no_trunc: bool) -> Listing {
     let mut listing = Listing::new(BACKUP_COLUMNS);
     for backup in listed.backups.into_iter().map(Backup::from) {
-        let (lineage, is_intact) = (backup.lineage.as_deref(), backup.damage.is_empty());
+        let lineage = backup.lineage.as_deref();
+        let is_intact = backup.damage.is_empty();
         let notes = [
             (!is_intact).then_some("damaged"),
             backup.pinned.then_some("pinned"),

@@ -31,7 +31,8 @@ struct SummaryRow {
 pub(crate) fn summary(usage: &DiskUsageResponse) -> Listing {
     let runs = |item: &ContainerUsage| item.container.as_ref().is_some_and(|item| item.pid.is_some());
     let is_used = |item: &VolumeUsage| item.volume.as_ref().is_some_and(|item| !item.users.is_empty());
-    let (containers, volumes) = (&usage.containers, &usage.volumes);
+    let containers = &usage.containers;
+    let volumes = &usage.volumes;
     let kinds = [
         SummaryRow {
             name: "Images",

@@ -31,7 +31,8 @@ pub(crate) fn listing(summaries: &[Summary], now: WallTime) -> Listing {
         .iter()
         .filter(|summary| summary.service.spec.mode.is_job())
     {
-        let (spec, status) = (&summary.service.spec, &summary.service.automation.job);
+        let spec = &summary.service.spec;
+        let status = &summary.service.automation.job;
         let cron = spec.automation.schedule.as_ref().map(|schedule| &schedule.cron);
         let next_at = if status.suspended {
             None

@@ -227,12 +227,14 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
                 nanos % 1_000_000_000 / 10_000_000
             )
         };
-        let (total, reserved) = (&description.resources, &summary.reserved);
+        let total = &description.resources;
+        let reserved = &summary.reserved;
         add(
             "Cpus",
             format!("{}, {} reserved", cpu(total.cpu.0), cpu(reserved.cpu.0)),
         );
-        let (memory, taken) = (human_size(total.memory.0), human_size(reserved.memory.0));
+        let memory = human_size(total.memory.0);
+        let taken = human_size(reserved.memory.0);
         add("Memory", format!("{memory}, {taken} reserved"));
         add("Engine labels", format_labels(&description.engine_labels));
         add("Generic", format_generic(&description.generic));

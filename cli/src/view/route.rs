@@ -69,7 +69,8 @@ pub(crate) fn listing(mut response: v1::ListRoutesResponse, now: WallTime) -> Re
 
 fn describe(route: &HttpRoute, certificate: &HostCertificate, has_acme: bool, now: WallTime) -> String {
     let until = |time: WallTime| human_duration(time.since(now)).to_lowercase();
-    let (error, next) = (one_line(&certificate.error), certificate.next_attempt);
+    let error = one_line(&certificate.error);
+    let next = certificate.next_attempt;
     let state = match &certificate.issued {
         Some(issued) if issued.not_after <= now => {
             format!("expired {}", ago(issued.not_after, now).to_lowercase())

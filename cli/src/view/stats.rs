@@ -79,7 +79,8 @@ fn cpu(stats: &ContainerStats, before: Option<&ContainerStats>) -> f64 {
 }
 
 fn memory_text(memory: &MemoryStats) -> String {
-    let (used, limit) = (memory.working_set_bytes, memory.limit_bytes);
+    let used = memory.working_set_bytes;
+    let limit = memory.limit_bytes;
     format!("{} / {}", memory_size(used), memory_size(limit))
 }
 
@@ -150,7 +151,8 @@ mod tests {
                 .unwrap();
         let show = |now: &Readings, before: &Readings| listing(now, before, false, Some(&format)).unwrap();
         // Half of one CPU on a host with two.
-        let (before, now) = (reading(1_000, 10_000), reading(251_000, 1_010_000));
+        let before = reading(1_000, 10_000);
+        let now = reading(251_000, 1_010_000);
         let rest = "1.523MiB / 64MiB 2.38% 1.2kB / 0B 4.1kB / 0B 3\n";
         assert_eq!(show(&now, &before), format!("aaaaaaaaaaaa web.1.x 50.00% {rest}"));
         assert_eq!(

@@ -154,7 +154,10 @@ fn locate(tree: &Node, field: &str) -> (Location, String) {
 /// Follows `path` as far as it exists in the tree. Keys may contain dots, so the longest matching key wins.
 fn deepest_match(tree: &Node, start: &str, path: &str) -> (Location, String) {
     let full_path = format!("{start}.{path}");
-    let (mut node, mut at, mut reached, mut rest) = (tree, tree.at, String::new(), full_path.as_str());
+    let mut node = tree;
+    let mut at = tree.at;
+    let mut reached = String::new();
+    let mut rest = full_path.as_str();
     loop {
         rest = rest.trim_start_matches('.');
         match &node.value {

@@ -364,7 +364,8 @@ fn set_name(tree: &mut Node, name: &str, add: bool) {
     let Value::Mapping(entries) = &mut tree.value else {
         return;
     };
-    let (at, value) = (tree.at, Node::text(tree.at, name, false));
+    let at = tree.at;
+    let value = Node::text(tree.at, name, false);
     match entries.iter_mut().find(|entry| entry.key == "name") {
         Some(entry) => entry.value = value,
         None if add => entries.insert(
@@ -399,7 +400,8 @@ fn read_stack(
     let services = fields.get("services").map(|field| reader.named_entries(field));
     let services = services.unwrap_or_default();
     let containers = links::container_names(&services);
-    let (project_binds, writable_binds) = (RefCell::default(), RefCell::default());
+    let project_binds = RefCell::default();
+    let writable_binds = RefCell::default();
     let mut scope = Scope {
         environment,
         project_dir,
@@ -498,7 +500,8 @@ fn read_services(
     services: &[(&str, Field<'_>)],
     scope: &mut Scope<'_>,
 ) -> Option<BTreeMap<String, ServiceSpec>> {
-    let (mut specs, mut bytes) = (BTreeMap::new(), 0);
+    let mut specs = BTreeMap::new();
+    let mut bytes = 0;
     for (name, field) in services {
         let Some(spec) = service::read(reader, name, field, scope) else {
             continue;

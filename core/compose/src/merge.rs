@@ -25,7 +25,8 @@ fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Node {
     if over.is_null() && !null_overrides(&how, path) {
         return base;
     }
-    let (at, directive) = (over.at, over.directive);
+    let at = over.at;
+    let directive = over.directive;
     let value = match how {
         Strategy::Replace => over.value,
         Strategy::Pairs(separators) => {
@@ -202,7 +203,8 @@ fn with_condition(mut entry: Entry) -> Entry {
 fn with_context(node: Node) -> Value {
     match &node.value {
         Value::Scalar(_) if !node.is_null() => {
-            let (key, at) = ("context".to_owned(), node.at);
+            let key = "context".to_owned();
+            let at = node.at;
             Value::Mapping(vec![Entry { key, at, value: node }])
         }
         Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => node.value,

@@ -107,7 +107,9 @@ pub(crate) fn used_networks(
 fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> DeclaredNetwork {
     let mut spec = own();
     let mut external = None;
-    let (mut ipv4, mut ipv6, mut ipv6_option) = (None, None, None);
+    let mut ipv4 = None;
+    let mut ipv6 = None;
+    let mut ipv6_option = None;
     let mut config_keys: Vec<&str> = Vec::new();
     for (key, value) in reader.entries(field, keys::NETWORK) {
         if !matches!(key, "name" | "external") && !value.node.is_empty_or_false() {

@@ -88,7 +88,8 @@ fn translate_services(services: &[Entry], setup: &Setup) -> Result<Vec<ServiceLa
     let by_default = setup
         .exposes_by_default()
         .unwrap_or(!pairs.iter().any(|it| is_enabled(it) == Some(true)));
-    let (mut middlewares, mut all) = (Definitions::new(), Vec::new());
+    let mut middlewares = Definitions::new();
+    let mut all = Vec::new();
     for (service, pairs) in services.iter().zip(&pairs) {
         let is_exposed = is_enabled(pairs).unwrap_or(by_default);
         let mut labels = ServiceLabels::read(if is_exposed { pairs } else { &[] }, &mut middlewares);
@@ -119,7 +120,8 @@ fn translate_services(services: &[Entry], setup: &Setup) -> Result<Vec<ServiceLa
     for (host, rivals) in precedence::by_host(&candidates)? {
         let is_plain = rivals.iter().all(|it| it.scheme == Scheme::Http);
         for own in &rivals {
-            let (labels, name) = (&mut all[own.service], &own.router);
+            let labels = &mut all[own.service];
+            let name = &own.router;
             match precedence::judge(own, &rivals) {
                 Verdict::Route => {
                     let mut keys = own.keys.clone().unwrap_or_default();

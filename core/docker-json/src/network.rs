@@ -148,7 +148,8 @@ pub fn cidr_addresses(addresses: Addresses, network: &Network) -> Vec<String> {
 
 /// Writes a network as a Swarm object, the format that Docker uses inside a task's `NetworksAttachments`.
 pub(crate) fn write_swarm_object(network: &Network, stack: &str) -> Value {
-    let (spec, dialect) = (&network.spec, Dialect::Engine);
+    let spec = &network.spec;
+    let dialect = Dialect::Engine;
     let driver = json!({"Name": spec.driver.name()});
     let more = json!({
         "Spec": {

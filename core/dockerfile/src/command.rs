@@ -398,7 +398,8 @@ pub(crate) fn parse_ports(word: &str) -> Result<Vec<String>, Problem> {
     let numbers = numbers.rsplit(':').next().unwrap_or(numbers);
     let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
     let parse = |text: &str| text.parse::<u16>().ok().ok_or_else(bad);
-    let (first, last) = (parse(first)?, parse(last)?);
+    let first = parse(first)?;
+    let last = parse(last)?;
     if last < first {
         return Err(bad());
     }

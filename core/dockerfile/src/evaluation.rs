@@ -321,11 +321,9 @@ impl<'p> Evaluation<'p> {
                 },
             })
         };
-        let (target, chown, chmod) = (
-            expander.word(&copy.target)?,
-            expander.word(&copy.chown)?,
-            expander.word(&copy.chmod)?,
-        );
+        let target = expander.word(&copy.target)?;
+        let chown = expander.word(&copy.chown)?;
+        let chmod = expander.word(&copy.chmod)?;
         let options = CopyOptions {
             exclude: self.expand_all(&copy.exclude)?,
             parents: copy
@@ -373,7 +371,8 @@ impl<'p> Evaluation<'p> {
 
     fn run(&self, run: &RunSpec) -> Result<(String, Action), Problem> {
         let image = &self.settings.image;
-        let (mut arguments, mut script) = (self.arguments(&run.command), None);
+        let mut arguments = self.arguments(&run.command);
+        let mut script = None;
         if let (Command::Shell(line), [first, ..]) = (&run.command, run.heredocs.as_slice()) {
             if parse_heredoc(line).is_none() {
                 // Pass the whole text to the shell, which handles the here-documents itself.

@@ -198,7 +198,10 @@ impl Reader<'_> {
         let value: Vec<char> = value.chars().collect();
         let glob = compile_pattern(pattern, &value)?;
         let starts = glob.match_starts(&value);
-        let (mut out, mut at, mut searching, mut matched) = (String::new(), 0, true, false);
+        let mut out = String::new();
+        let mut at = 0;
+        let mut searching = true;
+        let mut matched = false;
         while at <= value.len() {
             let length = (searching && starts[at])
                 .then(|| glob.match_prefix(&value[at..], true))

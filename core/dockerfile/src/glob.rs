@@ -48,7 +48,8 @@ impl Glob {
     /// Compiles a shell pattern within `${…}`: `*`, `?` and backslash escapes.
     pub(crate) fn from_shell(pattern: &str) -> Result<Self, Problem> {
         check_length(pattern)?;
-        let (mut tokens, mut chars) = (Vec::new(), pattern.chars());
+        let mut tokens = Vec::new();
+        let mut chars = pattern.chars();
         while let Some(next) = chars.next() {
             tokens.push(match next {
                 '*' => Token::Many,
@@ -101,7 +102,8 @@ impl Glob {
     /// Calls `report` with the length of each matching prefix, in ascending order, until it returns false.
     fn run(&self, text: &[char], mut report: impl FnMut(usize) -> bool) {
         let end = self.0.len();
-        let (mut states, mut after) = (vec![false; end + 1], vec![false; end + 1]);
+        let mut states = vec![false; end + 1];
+        let mut after = vec![false; end + 1];
         self.enter(&mut states, 0);
         for length in 0..=text.len() {
             if states[end] && !report(length) {

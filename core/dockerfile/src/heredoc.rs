@@ -65,7 +65,9 @@ pub(crate) fn parse_heredoc(word: &str) -> Option<Heredoc> {
 
 /// Removes the quotes from a single word. Also returns whether it had any.
 fn unquote(text: &str) -> Option<(String, bool)> {
-    let (mut word, mut quote, mut quoted) = (String::new(), None, false);
+    let mut word = String::new();
+    let mut quote = None;
+    let mut quoted = false;
     let mut chars = text.chars().peekable();
     while let Some(next) = chars.next() {
         match (quote, next) {
@@ -86,7 +88,9 @@ fn unquote(text: &str) -> Option<(String, bool)> {
 /// Splits words as a shell does, keeping quotes and joining `<<` with the name after it. Returns `None` for
 /// an unclosed quote, which is left for the shell to report.
 fn shell_words(line: &str) -> Option<Vec<String>> {
-    let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
     let mut chars = line.chars().peekable();
     while let Some(next) = chars.next() {
         if quote.is_none() && next.is_whitespace() {

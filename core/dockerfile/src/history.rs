@@ -64,7 +64,8 @@ pub(crate) fn health_check(check: &HealthCheck) -> String {
 
 /// Formats a duration as `500ms`, `1.5s` or `1h0m0s`.
 fn duration(time: Duration) -> String {
-    let (hours, minutes) = (time.as_secs() / 3600, time.as_secs() / 60 % 60);
+    let hours = time.as_secs() / 3600;
+    let minutes = time.as_secs() / 60 % 60;
     let seconds = Duration::new(time.as_secs() % 60, time.subsec_nanos()).as_secs_f64();
     match (hours, minutes) {
         (0, 0) if !time.is_zero() && time.as_secs() == 0 => format!("{time:?}"),

@@ -333,7 +333,8 @@ fn one_of<'a>(word: &str, known: &[&'a str], description: &str) -> Result<&'a st
 
 /// Splits at commas outside double quotes.
 fn split_fields(text: &str) -> Vec<String> {
-    let (mut fields, mut quoted) = (vec![String::new()], false);
+    let mut fields = vec![String::new()];
+    let mut quoted = false;
     for next in text.chars() {
         match next {
             '"' => quoted = !quoted,

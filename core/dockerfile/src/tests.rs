@@ -28,7 +28,8 @@ pub(crate) fn read(text: &str) -> Result<Dockerfile, Error> {
 
 /// Evaluates all stages, using `image` as the settings of every base image.
 fn build(plan: &Plan, image: &ImageSettings) -> Result<(Vec<Step>, StageSettings), Error> {
-    let (mut steps, mut done) = (Vec::new(), std::collections::BTreeMap::new());
+    let mut steps = Vec::new();
+    let mut done = std::collections::BTreeMap::new();
     let mut last = StageSettings::default();
     for stage in plan.stages() {
         let base = match plan.base(stage) {

@@ -26,7 +26,8 @@ pub(crate) fn plain_words(text: &str) -> Vec<String> {
 
 /// Splits off the leading `--flag`s and removes their quotes. `--` ends the flags.
 pub(crate) fn split_flags(text: &str) -> (Vec<String>, &str) {
-    let (mut flags, mut rest) = (Vec::new(), text.trim_start());
+    let mut flags = Vec::new();
+    let mut rest = text.trim_start();
     while rest.starts_with("--") {
         let (flag, after) = read_flag(rest);
         rest = after.trim_start();
@@ -39,7 +40,8 @@ pub(crate) fn split_flags(text: &str) -> (Vec<String>, &str) {
 }
 
 fn read_flag(text: &str) -> (String, &str) {
-    let (mut word, mut quote) = (String::new(), None);
+    let mut word = String::new();
+    let mut quote = None;
     let mut chars = text.char_indices();
     while let Some((at, next)) = chars.next() {
         match (quote, next) {
@@ -56,7 +58,9 @@ fn read_flag(text: &str) -> (String, &str) {
 
 /// Splits words, keeping their quotes and escapes, as for ARG, ENV and LABEL.
 pub(crate) fn quoted_words(text: &str, escape: char) -> Vec<&str> {
-    let (mut words, mut start, mut quote) = (Vec::new(), None, None);
+    let mut words = Vec::new();
+    let mut start = None;
+    let mut quote = None;
     let mut chars = text.char_indices();
     while let Some((at, next)) = chars.next() {
         if quote.is_none() && next.is_whitespace() {

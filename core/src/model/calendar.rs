@@ -212,7 +212,8 @@ mod tests {
                 ("*/30 * * * *", 48),
             ] {
                 let calendar = schedule(expression, zone).calendar().unwrap();
-                let (mut time, mut count) = (calendar.next_after(year.start).unwrap(), 0);
+                let mut time = calendar.next_after(year.start).unwrap();
+                let mut count = 0;
                 while time <= year.end {
                     let next = calendar.next_after(time).unwrap();
                     assert_eq!(

@@ -239,7 +239,8 @@ mod tests {
 
     #[test]
     fn same_seed_same_ids_and_all_parse() {
-        let (mut a, mut b) = (IdGen::from_number(7), IdGen::from_number(7));
+        let mut a = IdGen::from_number(7);
+        let mut b = IdGen::from_number(7);
         let ids: Vec<_> = (0..1000).map(|_| TaskId::mint(&mut a)).collect();
         assert!(ids.iter().all(|id| *id == TaskId::mint(&mut b)));
         assert!(ids.iter().all(|id| id.as_str().parse::<TaskId>().is_ok()));
@@ -252,7 +253,8 @@ mod tests {
         let mut ids = IdGen::from_number(7);
         for seconds in [1_577_836_800, 1_797_000_000, 3_700_000_000_i64] {
             let at = WallTime(seconds * 1_000_000_000 + 999);
-            let (first, second) = (RequestId::mint_at(&mut ids, at), RequestId::mint_at(&mut ids, at));
+            let first = RequestId::mint_at(&mut ids, at);
+            let second = RequestId::mint_at(&mut ids, at);
             assert_ne!(first, second);
             let read: RequestId = first.as_str().parse().unwrap();
             assert_eq!(read.minted_at(), Some(WallTime(seconds * 1_000_000_000)));

@@ -160,7 +160,8 @@ fn one_of(field: &str, value: &Value, allowed: &[&str]) -> Result<(), String> {
 
 /// Removes the white space outside the strings of valid JSON. The order of keys stays, as with Docker's client.
 fn compact(json: &str) -> String {
-    let (mut in_string, mut escaped) = (false, false);
+    let mut in_string = false;
+    let mut escaped = false;
     let mut text = json.to_owned();
     text.retain(|c| {
         if c == '"' && !escaped {

@@ -66,7 +66,8 @@ impl LiveLimits {
     /// Returns these limits, with the unset ones taken from `current`. A number of CPUs replaces a quota and
     /// period, and the reverse.
     pub fn or(self, mut current: Self) -> Self {
-        let (limits, cgroup) = (self.limits, self.cgroup);
+        let limits = self.limits;
+        let cgroup = self.cgroup;
         if limits.cpu.is_some() {
             (current.cgroup.cpu_period, current.cgroup.cpu_quota) = (None, None);
         }

@@ -60,7 +60,8 @@ impl Autoscaler {
         now: Timestamp,
     ) -> Vec<AutomationChange> {
         self.meter.record(samples);
-        let (mut earlier, mut changes) = (std::mem::take(&mut self.services), Vec::new());
+        let mut earlier = std::mem::take(&mut self.services);
+        let mut changes = Vec::new();
         for service in view
             .autoscaled_services()
             .filter(|it| it.removal.is_none() && !it.is_stopped() && !view.is_on_hold())

@@ -68,7 +68,8 @@ impl<'a> Draft<'a> {
 
     /// Stores a task, unless it is unchanged.
     pub(crate) fn put_task(&mut self, task: Task) {
-        let (id, old) = (task.id.clone(), self.view.task(&task.id).cloned());
+        let id = task.id.clone();
+        let old = self.view.task(&task.id).cloned();
         let is_changed = self.put(task.into());
         if !is_changed {
             return;
@@ -194,7 +195,8 @@ impl<'a> Draft<'a> {
 
     /// Stores an object as far as the entry format allows, and returns whether that changed it.
     fn put(&mut self, object: Object) -> bool {
-        let (key, object) = (object.key(), format::reduce(object, self.base.version()));
+        let key = object.key();
+        let object = format::reduce(object, self.base.version());
         let is_changed = self.view.get(&key).as_ref() != Some(&object);
         if is_changed {
             self.view.put(object.clone());

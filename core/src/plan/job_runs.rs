@@ -43,7 +43,9 @@ pub(crate) fn reconcile(
     reports_due: Timestamp,
 ) -> Option<Timestamp> {
     let schedule = service.spec.automation.schedule.as_ref()?;
-    let (mut status, now, wall) = (service.automation.job.clone(), draft.now, draft.wall);
+    let mut status = service.automation.job.clone();
+    let now = draft.now;
+    let wall = draft.wall;
     let deadline = |status: &JobStatus| {
         Some(
             status
@@ -174,7 +176,8 @@ fn overlapped_run(
     open.find_map(|task| match task_node(view, task) {
         TaskNode::Up(_) => Some(format!("run {} was still stopping", task.run)),
         TaskNode::Down(node) if now.since(node.status.at) < schedule.timeout.unwrap_or(LOST_RUN_DURATION) => {
-            let (run, host) = (task.run, node.name());
+            let run = task.run;
+let host = node.name();
             Some(format!(
                 "run {run} may still be active on node {host}, which is down; `shoal node rm {host}` ends the wait"
             ))

@@ -73,7 +73,8 @@ impl NodeHealth {
         // The last peer of a node that has lost power sees a dead data path until that node is down.
         let settle = SETTLE_TIME.max(heartbeat.saturating_mul(GRACE_PERIODS + 1));
         let has_refuge = draft.view().nodes().any(|node| is_refuge(node));
-        let (mut affected, mut deadlines) = (Vec::new(), Vec::new());
+        let mut affected = Vec::new();
+        let mut deadlines = Vec::new();
         self.nodes.retain(|id, history| {
             let Some(node) = draft.view().node(id).cloned() else {
                 return false;

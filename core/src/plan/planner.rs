@@ -439,7 +439,8 @@ impl Planner {
     }
 
     fn reconcile_update(&mut self, draft: &mut Draft<'_>, service: &Service, census: &Census, batch: usize) {
-        let (id, before) = (&service.id, draft.len());
+        let id = &service.id;
+        let before = draft.len();
         if let Some(at) = updater::reconcile(draft, service, &census.update, batch) {
             self.dirty.wake_at(at, Timer::Update(id.clone()));
         } else if draft.len() != before {

@@ -78,7 +78,8 @@ impl Resource {
 
     /// Describes a service for which [`Self::is_unbounded`] holds.
     pub(crate) fn describe_unbounded(self, service: &Service, stack: &str) -> String {
-        let (name, service) = (self.name(), &service.spec.name);
+        let name = self.name();
+        let service = &service.spec.name;
         format!("service {service} has no limit on {name}, but stack {stack} has a quota for {name}")
     }
 
@@ -177,7 +178,8 @@ pub(crate) struct Ceiling {
 /// Returns the ceiling of an autoscaled service, if its stack has a quota.
 pub(crate) fn ceiling(view: &StoreView, service: &Service) -> Option<Ceiling> {
     let stack = stack_name(view, service.stack.as_ref());
-    let (quota, current) = (of_stack(view, stack)?, service.spec.mode.replicas()?.max(1));
+    let quota = of_stack(view, stack)?;
+    let current = service.spec.mode.replicas()?.max(1);
     let ceilings = Resource::ALL.into_iter().filter_map(|resource| {
         let free = resource
             .allowed(quota)?

@@ -209,7 +209,9 @@ fn wait_for_move(
     id: &TaskId,
     step: &ReplicaMove,
 ) -> Result<Option<Timestamp>, String> {
-    let (view, now, config) = (draft.view(), draft.now, &service.spec.update);
+    let view = draft.view();
+    let now = draft.now;
+    let config = &service.spec.update;
     let tasks = slot_tasks(view, service, &step.slot());
     if tasks.iter().all(|task| task.desired == DesiredState::Remove) {
         return Ok(None);

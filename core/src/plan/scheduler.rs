@@ -230,9 +230,8 @@ impl Scheduler {
         let Some(service) = view.service(service) else {
             return Vec::new();
         };
-        let (spec, has_rules) = (&service.spec, |it: &Service| {
-            it.spec.automation.affinity.services().next().is_some()
-        });
+        let spec = &service.spec;
+        let has_rules = |it: &Service| it.spec.automation.affinity.services().next().is_some();
         let names = spec.automation.affinity.services();
         let mut others: Vec<_> = names.filter_map(|name| view.service_by_name(name)).collect();
         if others.is_empty() && crate::data::volumes::has_data(view, &spec.task.container) {

@@ -14,7 +14,8 @@ pub fn root_step(view: &StoreView) -> u64 {
 
 /// Returns the nodes that a rotation waits for, or `None` if there is none. It never leaves a quorum of the managers behind.
 pub fn awaited_nodes(view: &StoreView) -> Option<Vec<&Node>> {
-    let (rotation, step) = (view.cluster()?.status.trust.rotation.as_ref()?, root_step(view));
+    let rotation = view.cluster()?.status.trust.rotation.as_ref()?;
+    let step = root_step(view);
     let managers = || view.nodes().filter(|it| it.manager.is_some());
     let has_quorum = managers().filter(|it| it.root_step == step).count() * 2 > managers().count();
     let is_skipped = |node: &Node| {

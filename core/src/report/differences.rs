@@ -50,7 +50,8 @@ pub fn between_revisions(old: &Revision, new: &Revision) -> Vec<String> {
 
 /// Returns one line for each service or other part that differs between two revisions of a stack.
 pub fn between_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
-    let (was, is) = (&old.spec.services, &new.spec.services);
+    let was = &old.spec.services;
+    let is = &new.spec.services;
     let mut lines = Vec::new();
     for name in was.keys().chain(is.keys()).collect::<BTreeSet<_>>() {
         let change = match (was.get(name), is.get(name)) {
@@ -81,7 +82,8 @@ pub fn between_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
 
 /// Returns one line for each difference between two specs of a service.
 pub fn between_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
-    let (was, is) = (&old.task.container, &new.task.container);
+    let was = &old.task.container;
+    let is = &new.task.container;
     let mut lines = match new.automation.autoscale {
         Some(_) => Vec::new(),
         None => between_modes(old.mode, new.mode),

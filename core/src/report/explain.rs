@@ -131,7 +131,8 @@ pub fn service(view: &StoreView, service: &Service, now: Timestamp) -> ServiceEx
         "no run is active".clone_into(&mut summary);
         reasons.clear();
     } else if is_job {
-        let (completed, open) = (completed(view, service), !reasons.is_empty());
+        let completed = completed(view, service);
+        let open = !reasons.is_empty();
         summary = job_summary(service, (desired, completed), open.then_some(summary));
     }
     let is_looping = || {

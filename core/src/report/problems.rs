@@ -117,7 +117,8 @@ pub fn list(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
 
 /// Reports a maintenance that lasts longer than visitors were told.
 fn of_maintenance(stack: &Stack, now: WallTime) -> Option<Problem> {
-    let (name, maintenance) = (&stack.spec.name, stack.maintenance.as_ref()?);
+    let name = &stack.spec.name;
+    let maintenance = stack.maintenance.as_ref()?;
     (now.since(maintenance.since) > maintenance.retry_after).then(|| {
         Subject::Stack(name.clone()).has(
             "maintenance-overdue",

@@ -50,7 +50,8 @@ const DOWN: &str = "Down";
 const DEGRADED: &str = "Degraded";
 
 pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Verdict {
-    let ((running, wanted), completed) = (explain::counts(view, service), explain::completed(view, service));
+    let (running, wanted) = explain::counts(view, service);
+    let completed = explain::completed(view, service);
     let desired = if service.spec.mode.is_job() || service.spec.own.is_some() {
         let live = view.tasks_of_service(&service.id).filter(|task| is_live(task));
         u32::try_from(live.count()).unwrap_or(u32::MAX)
@@ -93,7 +94,8 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Verdic
 /// Adds up the counts of a stack's services, and takes the most urgent of their states.
 pub fn of_stack(stack: &Stack, services: &[Verdict]) -> Verdict {
     let sum = |count: fn(&Verdict) -> u32| services.iter().map(count).fold(0, u32::saturating_add);
-    let (running, desired) = (sum(|service| service.running), sum(|service| service.desired));
+    let running = sum(|service| service.running);
+    let desired = sum(|service| service.desired);
     let (tone, label) = match services.iter().min_by_key(|service| service.tone) {
         worst if stack.maintenance.is_some() && worst.is_none_or(|worst| worst.tone > Tone::Bad) => {
             (Tone::Warn, "Maintenance")

@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_NEAR: usize = 64;
 
 pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -> PlanResult<()> {
-    let (none, mut has_changed) = (Affinity::default(), false);
+    let none = Affinity::default();
+    let mut has_changed = false;
     for change in changes {
         let Change::Put(Object::Service(service)) = change else {
             continue;
@@ -65,7 +66,8 @@ pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -
 
 /// Rejects a new pair of a `near` rule and a service that scales to zero. Only requests wake that service.
 fn check_sleepers(before: &StoreView, after: &StoreView, service: &Service) -> PlanResult<()> {
-    let (name, near) = (&service.spec.name, &service.spec.automation.affinity.near);
+    let name = &service.spec.name;
+    let near = &service.spec.automation.affinity.near;
     let followers = after.services_with_affinity_to(name);
     let mut pairs = (near.iter().map(|other| (name, other))).chain(followers.map(|it| (&it.spec.name, name)));
     let holds = |view: &StoreView, (follower, target): (&String, &String)| {
@@ -112,9 +114,12 @@ fn near_group<'a>(
     service: &'a Service,
     applies: impl Fn(&Affinity) -> bool,
 ) -> Result<BTreeMap<&'a String, &'a Affinity>, String> {
-    let (mut group, mut queue, first) = (BTreeMap::new(), vec![service], &service.spec.name);
+    let mut group = BTreeMap::new();
+    let mut queue = vec![service];
+    let first = &service.spec.name;
     while let Some(member) = queue.pop() {
-        let (name, rules) = (&member.spec.name, &member.spec.automation.affinity);
+        let name = &member.spec.name;
+        let rules = &member.spec.automation.affinity;
         if rules.near.contains(first) {
             return Err(format!(
                 "the `near` rules form a cycle: {first} waits for {name}, and {name} for {first}"

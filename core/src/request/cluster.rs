@@ -143,7 +143,8 @@ fn with_unlock_key(mut cluster: Cluster, ids: &mut IdGen) -> Cluster {
 }
 
 pub(crate) fn new_unlock_key(ids: &mut IdGen) -> String {
-    let (first, second) = (RequestId::mint(ids), RequestId::mint(ids));
+    let first = RequestId::mint(ids);
+    let second = RequestId::mint(ids);
     format!("{UNLOCK_KEY_PREFIX}{first}{second}")
 }
 

@@ -235,7 +235,8 @@ impl<'a> Confinement<'a> {
 
     /// Checks a service and all services with which it shares namespaces, since each can control the others.
     fn check_group(&self, view: &StoreView, first: &Service) -> Verdict {
-        let (mut pending, mut seen) = (vec![first], BTreeSet::from([&first.id]));
+        let mut pending = vec![first];
+        let mut seen = BTreeSet::from([&first.id]);
         while let Some(service) = pending.pop() {
             check_stack(self.rights, stack_name(view, service.stack.as_ref()))?;
             self.check_service(view, service).map_err(|mut rejection| {

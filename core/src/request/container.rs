@@ -370,7 +370,8 @@ fn check_ports(view: &StoreView, service: &Service, standalone: &StandaloneSpec)
     for port in &service.endpoint.ports {
         let mut others = view.services_on_port(port.protocol, port.published);
         if let Some(other) = others.find(|other| holds(other, port)) {
-            let (number, protocol) = (port.published, port.protocol.name());
+            let number = port.published;
+            let protocol = port.protocol.name();
             let message = format!(
                 "port {number}/{protocol} is already published by container {:?}",
                 other.spec.name

@@ -15,8 +15,10 @@ pub(super) fn record(tx: &mut Transaction<'_>) {
     {
         return;
     }
-    let (before, after) = (tx.base(), tx.view.clone());
-    let (old, new) = (Coverage::of(before), Coverage::of(&after));
+    let before = tx.base();
+    let after = tx.view.clone();
+    let old = Coverage::of(before);
+    let new = Coverage::of(&after);
     if old == new {
         return;
     }

@@ -112,7 +112,8 @@ pub(super) fn finish_scaling(tx: &mut Transaction<'_>) {
         Change::Put(_) | Change::Delete(_) => None,
     });
     let scaled = services.filter(|service| {
-        let (old, replicas) = (tx.base().service(&service.id), service.spec.mode.replicas());
+        let old = tx.base().service(&service.id);
+        let replicas = service.spec.mode.replicas();
         let is_changed = old.is_some_and(|old| old.spec.mode.replicas() != replicas);
         (is_changed || service.is_stopped()) && !service.is_scheduled() && replicas > Some(0)
     });
@@ -154,7 +155,8 @@ impl ServiceChange {
 
 fn stop(tx: &mut Transaction<'_>, service: &Service, options: &StopOptions) -> PlanResult<()> {
     check_stop(options)?;
-    let (name, slots) = (&service.spec.name, slots(&tx.view, service));
+    let name = &service.spec.name;
+    let slots = slots(&tx.view, service);
     if service.unpromoted_canary().is_some() {
         let message = format!("service {name:?} has canaries, which a stop would lose");
         return Err(

@@ -69,7 +69,8 @@ pub const MAX_NODE_NETWORKS: usize = 64;
 
 /// Returns the limits that a service or a standalone container exceeds.
 pub fn service(spec: &ServiceSpec) -> Vec<FieldError> {
-    let (container, placement) = (&spec.task.container, &spec.task.placement);
+    let container = &spec.task.container;
+    let placement = &spec.task.placement;
     let counts = [
         ("ports", spec.ports.len(), MAX_PORTS),
         ("depends_on", spec.depends_on.len(), MAX_ITEMS),

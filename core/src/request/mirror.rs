@@ -155,7 +155,8 @@ fn update(
 
 /// Stores the record. The volume's backups and tasks follow its primary.
 fn store(tx: &mut Transaction<'_>, name: &str, new: Mirror) {
-    let (primary, wall) = (tx.base().node(&new.primary.node), tx.wall);
+    let primary = tx.base().node(&new.primary.node);
+    let wall = tx.wall;
     let old = edit(tx, name, |it| it.mirror.replace(new)).filter(|it| it.phase != MirrorPhase::Ended);
     if let Some((from, to)) = old
         .map(|it| it.primary.node)
@@ -229,7 +230,8 @@ fn relocate(
     moves: bool,
     probes: &Probes,
 ) -> PlanResult<()> {
-    let (view, now) = (tx.base(), tx.now);
+    let view = tx.base();
+    let now = tx.now;
     let standby = || {
         mirror::of(view, name)?
             .standby
@@ -282,7 +284,8 @@ fn relocate(
 }
 
 fn give_up(tx: &mut Transaction<'_>, name: &str, lost: &NodeId, consents: bool) -> PlanResult<()> {
-    let (view, wall) = (tx.base(), tx.wall);
+    let view = tx.base();
+    let wall = tx.wall;
     // A task's volumes must not end up with a mix of copies and backups.
     for other in &Group::of(view, name).names {
         if let Some(it) = mirror::of(view, other).filter(|it| it.copy_on(lost).is_some()) {

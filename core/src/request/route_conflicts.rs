@@ -22,7 +22,9 @@ pub(super) fn check(before: &StoreView, after: &StoreView, changes: &[Change]) -
     if dashboard.is_none() && routes::all(after).next().is_none() {
         return Ok(());
     }
-    let (mut changed, mut secrets, mut affects_ports) = (Vec::new(), BTreeSet::new(), false);
+    let mut changed = Vec::new();
+    let mut secrets = BTreeSet::new();
+    let mut affects_ports = false;
     for change in changes {
         match change {
             Change::Put(Object::Service(service)) => {
@@ -100,9 +102,11 @@ fn check_hosts(view: &StoreView) -> PlanResult<()> {
         let message = format!("expected at most {MAX_ROUTES} routes in a cluster, found {count}");
         return Err(Rejection::new(RejectionCode::TooLarge, message));
     }
-    let (mut hosts, mut paths) = (BTreeMap::new(), BTreeMap::new());
+    let mut hosts = BTreeMap::new();
+    let mut paths = BTreeMap::new();
     for (service, route) in routes::all(view) {
-        let (host, name) = (&route.host, &service.spec.name);
+        let host = &route.host;
+        let name = &service.spec.name;
         let (owner, first) = *hosts.entry(host).or_insert((service, route));
         let message = if routes::dashboard_host(view) == Some(host) {
             format!("the dashboard and {name:?} would share {host}")

@@ -121,7 +121,8 @@ fn find_pair<'a>(
     stack: &'a Stack,
     counts: impl Fn(&DataUse<'a>, &DataUse<'a>) -> bool,
 ) -> Option<(&'a str, Rejection)> {
-    let (current, declared) = (writing(view, stack), declared_uses(&stack.spec));
+    let current = writing(view, stack);
+    let declared = declared_uses(&stack.spec);
     let files: Vec<_> = stack
         .history
         .iter()

@@ -162,7 +162,8 @@ pub(super) fn roll_back(
 }
 
 pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> PlanResult<Response> {
-    let (mut ids, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut ids = Vec::new();
+    let mut seen = BTreeSet::new();
     for (n, (reference, replicas)) in scales.iter().enumerate() {
         let field = format!("scales[{n}]");
         let service =

@@ -58,10 +58,8 @@ pub(super) fn start(
         RunSource::Deployed(reference) => {
             let origin = resolve::service(view, reference)?;
             service::reject_container(origin, "exec")?;
-            let (mut spec, slot) = (
-                job_spec(view, &origin.spec, options)?,
-                slot(view, origin, options)?,
-            );
+            let mut spec = job_spec(view, &origin.spec, options)?;
+            let slot = slot(view, origin, options)?;
             use_data_of(view, &mut spec, origin, &slot);
             let stack = origin.stack.as_ref().and_then(|id| view.stack(id));
             let stack_name = stack.map(|it| &it.spec.name);
@@ -172,7 +170,8 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
         network.addresses = Addresses::default();
         network.aliases.retain(|_| options.uses_aliases);
     }
-    let (container, options) = (&mut task.container, options.clone());
+    let container = &mut task.container;
+    let options = options.clone();
     (
         container.hostname,
         container.mac_address,

@@ -317,7 +317,8 @@ struct Deploy<'a> {
 impl Deploy<'_> {
     /// Creates, updates, starts and prunes the services.
     fn services(&mut self, tx: &mut Transaction<'_>) -> PlanResult<Vec<Finding>> {
-        let (stored, prune) = (self.spec, self.options.prune);
+        let stored = self.spec;
+        let prune = self.options.prune;
         let desired = stored.services.values().map(|service| &service.name);
         let desired: BTreeSet<&String> = desired.chain(self.skipped.keys()).collect();
         let (kept, undeclared): (Vec<_>, Vec<_>) = stack_services(tx.base(), self.id)

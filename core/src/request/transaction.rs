@@ -66,7 +66,8 @@ impl<'a> Transaction<'a> {
 
     /// Stores an object as far as the entry format allows. A change that is entirely left out is not recorded.
     pub(super) fn put(&mut self, object: impl Into<Object>) {
-        let (whole, version) = (object.into(), self.version.max(self.base.version()));
+        let whole = object.into();
+        let version = self.version.max(self.base.version());
         let object = format::reduce(whole.clone(), version);
         if version < ENTRY_VERSION
             && object != whole

@@ -12,7 +12,9 @@ use crate::{
 };
 
 pub(super) fn record(tx: &mut Transaction<'_>) -> PlanResult<()> {
-    let (base, mut kept, mut added) = (tx.base(), Vec::new(), Vec::new());
+    let base = tx.base();
+    let mut kept = Vec::new();
+    let mut added = Vec::new();
     if !base.users().any(|user| user.rights.role == UserRole::Operator) {
         return Ok(());
     }

@@ -142,7 +142,8 @@ pub(super) fn edit_status(
 /// of its task if possible. A volume that succeeds a vanished one continues its repository.
 pub(super) fn track(tx: &mut Transaction<'_>, name: &str, node: &Node) -> PlanResult<u32> {
     check_capacity(&tx.view, name)?;
-    let (view, now) = (tx.base(), tx.wall);
+    let view = tx.base();
+    let now = tx.wall;
     let data = identity::of(node, name);
     Ok(edit(tx, name, |volume| {
         if let Some((number, _)) = volume.replica_on(&node.id) {
@@ -205,7 +206,8 @@ pub(super) fn place(volume: &mut ClusterVolume, number: u32, node: &Node, status
         .replicas
         .remove(&number)
         .map_or((status, None), |old| (old.backup, old.data));
-    let (node, hostname) = (node.id.clone(), node.name().to_owned());
+    let hostname = node.name().to_owned();
+    let node = node.id.clone();
     volume.replicas.insert(
         number,
         VolumeReplica {

@@ -16,10 +16,8 @@ use std::collections::BTreeSet;
 /// Rejects two changes: adding driver options to a plain volume that exists on a node's disk, and removing
 /// all driver options from a volume of a stack's service.
 pub(super) fn check_options(view: &StoreView, service: &Service, new: &ContainerSpec) -> PlanResult<()> {
-    let (had, has) = (
-        volume_names(&service.spec.task.container, true),
-        volume_names(new, true),
-    );
+    let had = volume_names(&service.spec.task.container, true);
+    let has = volume_names(new, true);
     let is_on_disk = |name: &String| {
         let mut descriptions = view.nodes().filter_map(|node| node.description.as_ref());
         descriptions.any(|described| described.volumes.contains(name))

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
     use FindingCode::{IneffectiveSetting, Placement, Remark};
-    let (view, mut findings) = (change.after, Vec::new());
+    let view = change.after;
+    let mut findings = Vec::new();
     for service in change.written() {
         let name = &service.spec.name;
         for (code, text) in [
@@ -35,10 +36,8 @@ pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
 }
 
 fn endless_retries(service: &Service) -> Option<String> {
-    let (schedule, policy) = (
-        service.spec.automation.schedule.as_ref()?,
-        &service.spec.task.restart,
-    );
+    let schedule = service.spec.automation.schedule.as_ref()?;
+    let policy = &service.spec.task.restart;
     (policy.condition != RestartCondition::None
         && policy.max_attempts.is_none()
         && schedule.timeout.is_none())
@@ -113,7 +112,8 @@ fn broken_rule(view: &StoreView, service: &Service) -> Option<String> {
 }
 
 fn no_room_for_canaries(view: &StoreView, service: &Service) -> Option<String> {
-    let (spec, canaries) = (&service.spec, service.spec.routing.canary?.replicas);
+    let spec = &service.spec;
+    let canaries = service.spec.routing.canary?.replicas;
     let per_node = match spec.automation.affinity.apart.contains(&spec.name) {
         true => 1,
         false => Some(spec.task.placement.max_replicas_per_node).filter(|limit| *limit > 0)?,

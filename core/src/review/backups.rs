@@ -6,7 +6,8 @@ use crate::{data::volumes::coverage::Coverage, model::BackupPolicy, store::Store
 use std::collections::BTreeSet;
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
-    let (old, new) = (Coverage::of(change.before), Coverage::of(change.after));
+    let old = Coverage::of(change.before);
+    let new = Coverage::of(change.after);
     if old == new {
         return Vec::new();
     }
@@ -28,7 +29,8 @@ pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
         if old.matching(name) == new.matching(name) {
             continue;
         }
-        let (was, is) = (old.policy(change.before, name), new.policy(view, name));
+        let was = old.policy(change.before, name);
+        let is = new.policy(view, name);
         let ended = change
             .before
             .cluster_volume(name)

@@ -82,7 +82,8 @@ fn unlisted<'a>(change: &Transition<'a>) -> impl Iterator<Item = &'a Service> {
 /// Describes what a service sees in place of its data, unless the data stays where it was.
 fn departure(change: &Transition<'_>, old: &MountedData<'_>, arrivals: &Arrivals<'_>) -> Option<Finding> {
     let is_left = !old.mount.read_only && !arrivals.includes(old);
-    let (name, target) = (&old.service.spec.name, old.target());
+    let name = &old.service.spec.name;
+    let target = old.target();
     let Some(service) = change.after.service(&old.service.id) else {
         return is_left.then(
             || match arrivals.at(target).or_else(|| arrivals.first_new(change.before)) {
@@ -176,7 +177,8 @@ fn replacement(change: &Transition<'_>, old: &MountedData<'_>, new: &MountedData
 
 /// Describes the data that the user may expect in a volume that no node has.
 fn empty_start(change: &Transition<'_>, new: &MountedData<'_>) -> Option<Finding> {
-    let (view, service) = (change.before, &new.service.spec.name);
+    let view = change.before;
+    let service = &new.service.spec.name;
     if change.is_rollback {
         let message = format!("{service} returns to {new}, which no longer exists and starts empty");
         return Some(FindingCode::DataReplaced.about(&new.name, message));

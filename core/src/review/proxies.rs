@@ -217,7 +217,8 @@ fn is_always_visible(proxy: Service<'_>, target: Service<'_>) -> bool {
         affinity.by.is_none() && affinity.near.contains(other)
             || service.task.container.shares_with() == Some(other)
     };
-    let (of_proxy, of_target) = (constraints(proxy.1), constraints(target.1));
+    let of_proxy = constraints(proxy.1);
+    let of_target = constraints(target.1);
     // A role or a platform matches many nodes. A label is assumed to select one.
     let selects_one_node = |constraint: &String| {
         let keys = [

@@ -70,7 +70,8 @@ fn unbounded<'a>(
     stack: &'a str,
     resource: Resource,
 ) -> impl Iterator<Item = Violation> + 'a {
-    let (before, after) = (transition.before, transition.after);
+    let before = transition.before;
+    let after = transition.after;
     let is_new = move |service: &Service| {
         before.service(&service.id).is_none_or(|old| {
             let restarted = TaskSpec {

@@ -16,9 +16,11 @@ use crate::{
 use std::collections::BTreeMap;
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
-    let (view, mut findings) = (change.after, Vec::new());
+    let view = change.after;
+    let mut findings = Vec::new();
     let is_new = |service: &Service| change.before.service(&service.id).is_none();
-    let (mut by_image, mut by_key) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::new());
+    let mut by_image = BTreeMap::<_, Vec<_>>::new();
+    let mut by_key = BTreeMap::new();
     for new in change
         .written()
         .filter(|service| is_new(service) && is_writer(service))

@@ -73,7 +73,8 @@ impl ProxyConfigs {
     /// Computes the configurations. That of the workers stays shared with `previous` if it is unchanged, which makes
     /// comparing it cheap.
     pub fn of(view: &StoreView, previous: &Self) -> Self {
-        let (mut routes, route_nodes) = (Arc::new(ProxyConfig::for_routes(view)), serving_nodes(view));
+        let mut routes = Arc::new(ProxyConfig::for_routes(view));
+        let route_nodes = serving_nodes(view);
         if routes == previous.routes {
             routes = Arc::clone(&previous.routes);
         }

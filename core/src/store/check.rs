@@ -63,7 +63,8 @@ pub fn addresses(view: &StoreView) -> Vec<String> {
 /// Returns whether these holders may share one address number: at most one service that reserved it, at most
 /// one task that should run (only with such a reservation), and any tasks that are stopping.
 fn is_valid_sharing(view: &StoreView, network: &Network, number: u32, holders: &[&AddressHolder]) -> bool {
-    let (mut reserving, mut live) = (0, 0);
+    let mut reserving = 0;
+    let mut live = 0;
     for holder in holders {
         match holder {
             AddressHolder::Service(service) => {
@@ -95,10 +96,8 @@ fn matches_network(view: &StoreView, attachment: &Attachment) -> bool {
     let Some(network) = view.network(&attachment.network) else {
         return false;
     };
-    let (mapped, actual) = (
-        allocator::addresses(network, attachment.number),
-        attachment.addresses,
-    );
+    let mapped = allocator::addresses(network, attachment.number);
+    let actual = attachment.addresses;
     let chosen = if mapped.v4 == actual.v4 { actual.v6 } else { None };
     let is_in = |v6| {
         network

@@ -275,7 +275,8 @@ impl StoreView {
     }
 
     fn uncount_task(&mut self, task: &Task) {
-        let (counts, key) = (&mut self.indexes.revision_tasks, task.revision_key());
+        let counts = &mut self.indexes.revision_tasks;
+        let key = task.revision_key();
         match counts.get_mut(&key) {
             Some(count @ 2..) => *count -= 1,
             Some(_) | None => {

@@ -15,7 +15,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// Returns a view with only the objects and fields that the user may read.
 pub fn view(full: &StoreView, rights: &UserRights) -> StoreView {
-    let (mut view, has_volume) = (full.without_objects(), volume_filter(full, rights));
+    let mut view = full.without_objects();
+    let has_volume = volume_filter(full, rights);
     for object in full.objects().filter(|object| contains(full, rights, object)) {
         let mut redacted = redact(rights, object.clone());
         if let (Object::Node(node), Object::Node(reduced)) = (&object, &mut redacted)

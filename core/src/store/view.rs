@@ -289,7 +289,8 @@ impl StoreView {
     }
 
     pub fn tasks_of_slot(&self, service: &ServiceId, slot: &Slot) -> impl Iterator<Item = &Arc<Task>> {
-        let (service, slot) = (service.clone(), slot.clone());
+        let service = service.clone();
+        let slot = slot.clone();
         self.indexes
             .slot_tasks
             .range((service.clone(), slot.clone(), TaskId::LOWEST)..)

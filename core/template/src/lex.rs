@@ -142,7 +142,8 @@ fn name(text: &str) -> (&str, &str) {
 
 /// Lexes `.A.B` or a lone dot.
 fn fields(text: &str, syntax: Syntax) -> (Vec<&str>, &str) {
-    let (mut names, mut rest) = (Vec::new(), text);
+    let mut names = Vec::new();
+    let mut rest = text;
     while let Some(after) = rest.strip_prefix('.') {
         let (found, after) = name(after);
         if !found.is_empty() {

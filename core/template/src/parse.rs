@@ -79,7 +79,8 @@ impl<'t, C: TypeCheck> Parser<'t, C> {
                 continue;
             }
             let action = action.map_err(|reason| self.error(&(start..self.text.len()), reason))?;
-            let (mut before, mut after) = (&self.text[text_start..start], &self.text[action.end..]);
+            let mut before = &self.text[text_start..start];
+            let mut after = &self.text[action.end..];
             if action.trims.0 {
                 before = before.trim_end_matches(SPACE);
             }

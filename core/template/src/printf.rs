@@ -19,7 +19,9 @@ pub fn printf<O: Object>(
     values: &[Value<'_, O>],
     mismatch: VerbMismatch,
 ) -> Result<Vec<u8>, String> {
-    let (mut out, mut values, mut rest) = (Vec::new(), values.iter(), format);
+    let mut out = Vec::new();
+    let mut values = values.iter();
+    let mut rest = format;
     while let Some(at) = rest.iter().position(|byte| *byte == b'%') {
         out.extend(&rest[..at]);
         let (spec, after) = parse_spec(&rest[at + 1..])?;

@@ -55,10 +55,8 @@ fn create(world: &mut World, name: &str, replicas: u32, edit: impl FnOnce(&mut S
 }
 
 fn update(world: &mut World, name: &str, edit: impl FnOnce(&mut ServiceSpec)) {
-    let (version, mut spec) = (
-        service(world, name).meta.version,
-        service(world, name).spec.clone(),
-    );
+    let version = service(world, name).meta.version;
+    let mut spec = service(world, name).spec.clone();
     edit(&mut spec);
     run(
         world,
@@ -106,7 +104,8 @@ fn spread(world: &World, name: &str) -> Vec<usize> {
 
 #[track_caller]
 fn assert_explains(world: &World, name: &str, part: &str) {
-    let (view, service) = (world.view(), service(world, name));
+    let view = world.view();
+    let service = service(world, name);
     let mut lines = explain::automation(view, &service, None, world.now, world.wall());
     lines.extend(
         explain::service(view, &service, world.now)

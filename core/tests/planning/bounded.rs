@@ -162,7 +162,8 @@ fn update_and_rollback_of_all_replicas_at_once() {
         },
     );
     let runs = |revision| move |task: &Task| is_running(task) && task.revision == revision;
-    let (reference, spec) = ("large".to_owned(), replicated(REPLICAS));
+    let reference = "large".to_owned();
+    let spec = replicated(REPLICAS);
     let update = Request::UpdateService {
         reference,
         version: version(&world),

@@ -85,7 +85,8 @@ pub(super) fn why(world: &World, name: &str) -> String {
 #[test]
 fn a_new_service_waits_for_the_drained_node_that_has_its_volume() {
     let mut world = World::new(1);
-    let (one, two) = (add_node(&mut world, "n1"), add_node(&mut world, "n2"));
+    let one = add_node(&mut world, "n1");
+    let two = add_node(&mut world, "n2");
     give_volume(&mut world, &two, "data");
     set_availability(&mut world, &two, Availability::Drain);
     create(&mut world, service("db", 1, volume("data")));
@@ -108,10 +109,8 @@ fn a_volume_follows_a_machine_that_joins_again() {
     world.run_workers();
     add_node(&mut world, "n1");
     world.workers.get_mut(&old).unwrap().silent = true;
-    let (view, goodbye) = (
-        world.store.snapshot(),
-        PlannerInput::Goodbye { node: old.clone() },
-    );
+    let view = world.store.snapshot();
+    let goodbye = PlannerInput::Goodbye { node: old.clone() };
     world.planner.handle(&view, goodbye, world.now).unwrap();
     world.settle();
     let new = add_node(&mut world, "n2");
@@ -193,7 +192,8 @@ fn a_folder_moves_with_the_users_of_its_subfolders() {
     );
     world.request(&move_to("n2")).unwrap();
     let advance = |world: &mut World, progress| {
-        let (id, attempt) = (id.clone(), world.view().volume_operation(&id).unwrap().attempts);
+        let attempt = world.view().volume_operation(&id).unwrap().attempts;
+        let id = id.clone();
         world
             .request(&Request::ChangeVolumes(VolumeChange::Advance {
                 id,

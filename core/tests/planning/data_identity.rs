@@ -35,7 +35,8 @@ pub(super) fn report(world: &mut World, node: &NodeId, name: &str, number: u64, 
 
 fn stop(world: &mut World, node: &NodeId) {
     world.workers.get_mut(node).unwrap().silent = true;
-    let (view, node) = (world.store.snapshot(), node.clone());
+    let view = world.store.snapshot();
+    let node = node.clone();
     world
         .planner
         .handle(&view, PlannerInput::Goodbye { node }, world.now)

@@ -84,10 +84,8 @@ fn deploys_and_rollbacks_list_settings_without_secrets() {
     assert_eq!(report(deploy(with_secret("one"))), [""; 0]);
     let mut spec = with_secret("two");
     spec.backups.default = None;
-    let (hooks, secret) = (
-        "Update backup hooks of service shop_db [pre]",
-        "Update secret shop_key [content]",
-    );
+    let hooks = "Update backup hooks of service shop_db [pre]";
+    let secret = "Update secret shop_key [content]";
     let ended = "this ends the scheduled backups of shop_db; the existing ones stay in store far";
     assert_eq!(
         report(deploy(spec)),
@@ -333,7 +331,8 @@ fn only_data_that_can_split_is_reported() {
 
 #[test]
 fn dockers_volume_is_reported_until_a_node_has_one() {
-    let (mut world, spec) = (cluster(1), shop(|it| mount(it).source = volume("former")));
+    let mut world = cluster(1);
+    let spec = shop(|it| mount(it).source = volume("former"));
     let found = review(&mut world, spec.clone());
     assert!(
         found.contains("tar -C '/my docker' -c . | shoal volume import former"),

@@ -247,7 +247,8 @@ fn successor_inherits_the_added_subnets_with_their_quarantine() {
     add_network(&mut world, "old", &["fd09::/64"]);
     run(&mut world, service("web", 8, &["old"]));
     let before = subnets(&world, "old");
-    let (web, old) = ("web".to_owned(), "old".to_owned());
+    let web = "web".to_owned();
+    let old = "old".to_owned();
     world.request(&Request::RemoveService { reference: web }).unwrap();
     world.run_workers();
     world.request(&Request::RemoveNetwork { reference: old }).unwrap();

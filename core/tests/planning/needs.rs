@@ -20,7 +20,8 @@ fn volume_need(world: &World, node: &NodeId, name: &str) -> Option<bool> {
 
 fn update(world: &mut World, name: &str, change: impl FnOnce(&mut ServiceSpec)) {
     let stored = world.view().service_by_name(name).unwrap();
-    let (mut spec, version) = (stored.spec.clone(), stored.meta.version);
+    let mut spec = stored.spec.clone();
+    let version = stored.meta.version;
     change(&mut spec);
     let reference = name.to_owned();
     world
@@ -115,7 +116,8 @@ fn only_five_earlier_revisions_keep_their_images() {
 #[test]
 fn a_second_copy_goes_to_a_node_without_the_image() {
     let mut world = World::new(1);
-    let (one, two) = (add_node(&mut world, "one"), add_node(&mut world, "two"));
+    let one = add_node(&mut world, "one");
+    let two = add_node(&mut world, "two");
     assert_eq!(needs::copy_targets(world.view(), &BTreeSet::from([one])), [two]);
 }
 

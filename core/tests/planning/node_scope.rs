@@ -57,7 +57,8 @@ impl Fixture {
     }
 
     pub(super) fn as_node(&mut self, request: Request) -> Result<Response, Rejection> {
-        let (node, request) = (self.own.clone(), Box::new(request));
+        let node = self.own.clone();
+        let request = Box::new(request);
         self.world.request(&Request::AsNode { node, request })
     }
 
@@ -215,7 +216,8 @@ fn a_wildcard_port_keeps_its_family() {
 #[test]
 fn worker_cannot_use_options_that_reach_beyond_its_node() {
     let mut f = Fixture::new();
-    let (own, other) = (f.own.clone(), f.other.clone());
+    let own = f.own.clone();
+    let other = f.other.clone();
     let seed = format!("{PROJECT_REPOSITORY}@sha256:{}", "0".repeat(64));
     type Edit<'a> = &'a dyn Fn(&mut ServiceSpec);
     let cases: [(Edit<'_>, &str); 12] = [

@@ -197,7 +197,8 @@ pub(super) fn cluster() -> World {
 
 /// Returns a stack whose services `migrate` and `web` run release `version`.
 pub(super) fn shop(version: u32, mode: Mode, condition: StartCondition) -> StackSpec {
-    let (mut migrate, mut web) = (service("migrate", mode), service("web", ONE));
+    let mut migrate = service("migrate", mode);
+    let mut web = service("web", ONE);
     migrate.task.restart.condition = RestartCondition::None;
     web.depends_on.push(Dependency {
         service: "migrate".into(),

@@ -72,7 +72,8 @@ const SERVICE_EDITS: &[(&str, Edit<ServiceSpec>)] = &[
         });
     }),
     ("secret bank_key", |it| {
-        let (source, target) = ("bank_key".into(), "/key".into());
+        let source = "bank_key".into();
+        let target = "/key".into();
         it.task.container.payloads.push(PayloadUse {
             kind: PayloadKind::Secret,
             source,
@@ -108,9 +109,11 @@ fn every_request_rejects_every_reserved_field() {
 
 fn check_all_requests(error: &str, edit: impl Fn(&mut ServiceSpec)) {
     let mut world = fixture();
-    let (plain, edited) = (deploy(shop(|_| {})), deploy(shop(&edit)));
+    let plain = deploy(shop(|_| {}));
+    let edited = deploy(shop(&edit));
     as_operator(&mut world, plain.clone()).unwrap();
-    let (mut spec, update) = (web(&world).spec, update(&world, &edit));
+    let mut spec = web(&world).spec;
+    let update = update(&world, &edit);
     edit(&mut spec);
     (spec.name, spec.labels) = ("shop_other".into(), labels(STACK_LABEL, "shop"));
     for request in [Request::CreateService { spec }, update, edited.clone()] {
@@ -120,7 +123,8 @@ fn check_all_requests(error: &str, edit: impl Fn(&mut ServiceSpec)) {
     // Once an administrator has deployed it, the operator can only scale the service.
     world.request(&edited).expect(error);
     world.run_workers();
-    let (service, view) = (web(&world), world.view());
+    let service = web(&world);
+    let view = world.view();
     for task in view.tasks_of_service(&service.id) {
         assert_forbidden(check_task_access(view, &rights(), task), error);
     }
@@ -142,7 +146,8 @@ fn check_all_requests(error: &str, edit: impl Fn(&mut ServiceSpec)) {
     };
     assert_forbidden(as_operator(&mut world, rollback), error);
     if web(&world).revision != service.revision {
-        let (reference, version) = ("shop_web".into(), web(&world).meta.version);
+        let reference = "shop_web".into();
+        let version = web(&world).meta.version;
         let rollback = Request::RollbackService {
             reference,
             version,
@@ -255,7 +260,8 @@ fn ports_networks_names_and_backup_hooks_are_confined() {
         ("starts with shop_", |it| it.name = "proxy".into()),
     ];
     for (error, edit) in edits {
-        let (mut stack, mut network) = (shop(|_| {}), NetworkSpec::default());
+        let mut stack = shop(|_| {});
+        let mut network = NetworkSpec::default();
         edit(&mut network);
         stack.networks.insert("extra".into(), StackNetwork::Own(network));
         assert_forbidden(as_operator(&mut world, deploy(stack)), error);
@@ -286,7 +292,8 @@ fn ports_networks_names_and_backup_hooks_are_confined() {
 #[test]
 fn an_external_secret_outlives_its_stack() {
     let mut world = fixture();
-    let (kind, name) = (PayloadKind::Secret, "shop_key".to_owned());
+    let kind = PayloadKind::Secret;
+    let name = "shop_key".to_owned();
     let spec = PayloadSpec {
         kind,
         name: name.clone(),
@@ -301,7 +308,8 @@ fn an_external_secret_outlives_its_stack() {
         },
     )
     .unwrap();
-    let (mut unused, mut used) = (shop(|_| {}), shop(SERVICE_EDITS[6].1));
+    let mut unused = shop(|_| {});
+    let mut used = shop(SERVICE_EDITS[6].1);
     for stack in [&mut unused, &mut used] {
         stack
             .secrets

@@ -330,7 +330,8 @@ impl History {
             return;
         };
         let node = self.world.view().node(&id).unwrap();
-        let (version, mut spec) = (node.meta.version, node.spec.clone());
+        let version = node.meta.version;
+        let mut spec = node.spec.clone();
         change(&mut spec);
         self.request(&Request::UpdateNode {
             reference: id.to_string(),
@@ -655,7 +656,8 @@ impl History {
     fn check_job(&self, service: &Service, (completions, concurrent): (u32, u32)) {
         let run = self.world.view().tasks_of_service(&service.id);
         let run = run.filter(|task| task.revision == service.revision);
-        let (mut live, mut started) = (BTreeSet::new(), BTreeSet::new());
+        let mut live = BTreeSet::new();
+        let mut started = BTreeSet::new();
         for task in run {
             started.insert(&task.slot);
             if task.desired <= DesiredState::Running {

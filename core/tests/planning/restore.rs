@@ -173,7 +173,8 @@ fn a_rehearsal_shares_no_credential_and_only_reads_stores() {
         .unwrap();
     let original = world.view().cluster().unwrap().clone();
     restore(&mut world, true);
-    let (view, copy) = (world.view(), world.view().cluster().unwrap());
+    let view = world.view();
+    let copy = world.view().cluster().unwrap();
     assert!(copy.id != original.id && copy.status.join_tokens != original.status.join_tokens);
     assert!(view.backup_store("far").unwrap().read_only);
     let node = view.node(&node).unwrap();
@@ -198,7 +199,8 @@ fn set_policy(world: &mut World, store: &str) -> Result<(), RejectionCode> {
 
 /// Records a result and returns the events that it causes.
 fn record(world: &mut World, store: &str, report: BackupReport) -> Vec<EventAction> {
-    let (before, wall) = (world.store.snapshot(), world.wall());
+    let before = world.store.snapshot();
+    let wall = world.wall();
     let mut ctx = RequestContext {
         ids: &mut world.ids,
         now: world.now,

@@ -33,7 +33,8 @@ fn pass(world: &mut World, seconds: u64) {
 }
 
 fn update(world: &mut World, force: bool, edit: impl FnOnce(&mut ServiceSpec)) {
-    let (version, mut spec) = (web(world).meta.version, web(world).spec.clone());
+    let version = web(world).meta.version;
+    let mut spec = web(world).spec.clone();
     edit(&mut spec);
     run(
         world,
@@ -140,7 +141,8 @@ fn errors_pause_the_update_and_end_the_requests_to_its_canaries() {
         },
         FailureAction::Pause,
     );
-    let (service, node) = (web(&world), tasks(&world)[0].node.clone().unwrap());
+    let service = web(&world);
+    let node = tasks(&world)[0].node.clone().unwrap();
     let entry = |world: &World| {
         tables_for(world.view(), &node).services[&service.id]
             .canary
@@ -174,7 +176,8 @@ fn a_route_reaches_every_node_and_replaces_no_task() {
             spec: routed("web", "a.test:80"),
         },
     );
-    let (idle, before) = (add_node(&mut world, "n2"), tasks(&world));
+    let idle = add_node(&mut world, "n2");
+    let before = tasks(&world);
     assert_eq!(tables_for(world.view(), &idle).endpoints.len(), 2);
     update(&mut world, false, |spec| spec.routing.routes.clear());
     assert!(tables_for(world.view(), &idle).endpoints.is_empty());
@@ -230,7 +233,8 @@ fn a_rollback_restores_the_port_of_a_route() {
     assert_eq!((web(&world).revision, port(&world)), (1, 80));
     update(&mut world, true, |spec| spec.routing.routes[0].port = 82);
     for expected in [80, 82] {
-        let (reference, version) = ("web".to_owned(), web(&world).meta.version);
+        let reference = "web".to_owned();
+        let version = web(&world).meta.version;
         run(
             &mut world,
             &Request::RollbackService {
@@ -287,7 +291,8 @@ fn a_stack_starts_no_canaries_for_a_new_port_or_a_rollback() {
 
 fn set_dashboard_host(world: &mut World, host: &str) -> bool {
     let cluster = world.view().cluster().unwrap();
-    let (version, mut spec) = (cluster.meta.version, cluster.spec.clone());
+    let version = cluster.meta.version;
+    let mut spec = cluster.spec.clone();
     host.clone_into(&mut spec.dashboard_host);
     world.request(&Request::UpdateCluster { version, spec }).is_ok()
 }
@@ -326,10 +331,8 @@ fn the_dashboards_key_is_new_and_reaches_only_managers() {
 
 /// Returns a stack whose `web` has canaries and a secret, and restarts with `db`.
 fn shop(password: &str, db_image: &str) -> Request {
-    let (mut db, mut web) = (
-        world::service("db", Mode::Replicated { replicas: 1 }),
-        routed("web", "a.test:80"),
-    );
+    let mut db = world::service("db", Mode::Replicated { replicas: 1 });
+    let mut web = routed("web", "a.test:80");
     db_image.clone_into(&mut db.task.container.image);
     web.routing.canary = Some(CanarySpec::default());
     web.depends_on.push(Dependency {
@@ -416,7 +419,8 @@ fn dockers_rollback_never_leads_to_an_unpromoted_revision() {
         });
     }
     for _ in 0..2 {
-        let (reference, version) = ("web".to_owned(), web(&world).meta.version);
+        let reference = "web".to_owned();
+        let version = web(&world).meta.version;
         run(&mut world, &Request::RestorePreviousSpec { reference, version });
         (0..6).for_each(|_| pass(&mut world, 10));
         assert_eq!(revisions(&world), [1, 1]);
@@ -428,10 +432,8 @@ fn a_deploy_warns_of_services_that_canaries_leave_out() {
     let Request::DeployStack { mut spec, prune } = shop("old", "a") else {
         panic!("expected a deploy")
     };
-    let (mut side, mut client) = (
-        world::service("side", Mode::Global),
-        world::service("client", Mode::Global),
-    );
+    let mut side = world::service("side", Mode::Global);
+    let mut client = world::service("client", Mode::Global);
     (side.task.container.network, side.task.container.network_service) =
         (NetworkMode::Service, Some("web".to_owned()));
     client.depends_on.push(Dependency {

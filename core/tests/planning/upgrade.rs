@@ -102,7 +102,8 @@ fn the_week_until_finalization_is_kept_only_while_the_upgrade_is_pending() {
     let (node, mut description) = world::node(&mut world.ids, "n1");
     // A node cannot choose its own start.
     description.upgraded_at = Some(Timestamp::ZERO);
-    let (id, start) = (node.id.clone(), world.now);
+    let id = node.id.clone();
+    let start = world.now;
     world.add_node(node, description.clone());
     world.pass(std::time::Duration::from_secs(10));
     world.open_session(&id, description);

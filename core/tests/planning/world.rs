@@ -587,7 +587,9 @@ fn check_wait(task: &Task) {
 
 /// Checks that a node is not overcommitted and has no duplicate host port.
 fn check_node(view: &StoreView, node: &Node) {
-    let (mut cpu, mut memory, mut ports) = (0, 0, BTreeSet::new());
+    let mut cpu = 0;
+    let mut memory = 0;
+    let mut ports = BTreeSet::new();
     let on_node = view.tasks_on_node(&node.id);
     for task in
         on_node.filter(|task| task.status.state >= TaskState::Assigned && !task.status.state.is_terminal())

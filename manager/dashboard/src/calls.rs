@@ -113,7 +113,8 @@ impl Calls {
                 "expected at most {MAX_CALLS} open calls"
             )));
         }
-        let (method, window) = (self.schema.method(name)?, Arc::new(Semaphore::new(WINDOW)));
+        let method = self.schema.method(name)?;
+        let window = Arc::new(Semaphore::new(WINDOW));
         let (requests, unread) = mpsc::channel(MAX_UNREAD_MESSAGES);
         let message = message.unwrap_or_else(|| serde_json::json!({}));
         enqueue(
@@ -198,7 +199,9 @@ impl Responder {
         while let Some(bytes) = responses.message().await? {
             self.window.acquire().await.map_err(internal)?.forget();
             let slot = self.output.reserve().await.map_err(internal)?;
-            let (id, kind, is_small) = (self.id, self.method.output(), bytes.len() <= MAX_INLINE_BYTES);
+            let id = self.id;
+            let kind = self.method.output();
+            let is_small = bytes.len() <= MAX_INLINE_BYTES;
             let translate = move || frames::message(id, json::decode(kind, bytes)?);
             slot.send(match is_small {
                 true => translate()?,

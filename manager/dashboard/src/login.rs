@@ -26,7 +26,8 @@ pub(crate) async fn log_in(
     frame: &str,
     address: Option<IpAddr>,
 ) -> Result<Login, Status> {
-    let (mut users, mut anonymous) = (UsersClient::new(dashboard.routes.clone()), Extensions::new());
+    let mut users = UsersClient::new(dashboard.routes.clone());
+    let mut anonymous = Extensions::new();
     if let Some(address) = address {
         anonymous.insert(address);
     }

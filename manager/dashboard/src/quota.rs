@@ -52,7 +52,8 @@ impl Quota {
 impl Quotas {
     /// Takes one unit of each quota, or none if one of them is exhausted.
     pub(crate) fn acquire(&self, quotas: impl IntoIterator<Item = Quota>) -> Option<QuotaPermit> {
-        let (held, mut counts) = (Vec::from_iter(quotas), self.lock());
+        let held = Vec::from_iter(quotas);
+        let mut counts = self.lock();
         if held.iter().any(|quota| counts.get(quota) >= Some(&quota.limit())) {
             return None;
         }

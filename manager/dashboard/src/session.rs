@@ -64,7 +64,8 @@ pub(crate) async fn run(
         Ok(login) => {
             drop(pending);
             socket.get_mut().reader_mut().set_limit(u64::MAX);
-            let ((sink, input), (output, queue)) = ((&mut socket).split(), mpsc::channel(QUEUED_FRAMES));
+            let (sink, input) = (&mut socket).split();
+            let (output, queue) = mpsc::channel(QUEUED_FRAMES);
             output
                 .send(frames::ready(login.new_token.as_deref()))
                 .await

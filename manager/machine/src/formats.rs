@@ -75,7 +75,8 @@ impl StateMachine {
         let Leadership::Leading(leading) = &self.leadership else {
             return;
         };
-        let (view, at) = (&leading.overlay, leading.cluster_time(now));
+        let view = &leading.overlay;
+        let at = leading.cluster_time(now);
         let version = if upgrade::is_due(view, at) && self.supported_version(view) == ENTRY_VERSION {
             ENTRY_VERSION
         } else if upgrade::is_pending(view) && at.since(view.now()) >= CHECKPOINT_INTERVAL {

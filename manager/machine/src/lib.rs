@@ -376,7 +376,8 @@ impl StateMachine {
 
     /// Updates `leadership` to match Raft's state.
     fn update_leadership(&mut self, now: Now) {
-        let (is_leader, term) = (self.member.is_leader(), self.member.term());
+        let is_leader = self.member.is_leader();
+        let term = self.member.term();
         let stale = match &self.leadership {
             Leadership::None => false,
             Leadership::Awaiting { term: awaited_term } => !is_leader || *awaited_term != term,
@@ -397,7 +398,8 @@ impl StateMachine {
     /// applied.
     fn establish(&mut self, now: Now) {
         let leading = LeaderContext::new(self.member.term(), self.store.snapshot(), now);
-        let (view, at) = (&leading.overlay, leading.cluster_time(now));
+        let view = &leading.overlay;
+        let at = leading.cluster_time(now);
         if self.config.bugs.has(Bug::LivenessNotRestarted) {
             self.planning.replan(view, at);
         } else {

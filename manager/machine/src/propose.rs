@@ -215,7 +215,8 @@ impl StateMachine {
             }
             return;
         };
-        let (version, at) = (leading.overlay.version(), entry.at);
+        let version = leading.overlay.version();
+        let at = entry.at;
         let was_pending = upgrade::is_pending(&leading.overlay);
         let applied = leading.overlay.apply(index, leading.term, entry);
         // Notify the planner only of users' changes. It already knows its own.

@@ -57,12 +57,14 @@ impl Contacts {
             self.leader = Some((message.from, now.mono_ns));
         }
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
-            let (arrived, excused) = (now.mono_ns, now.mono_ns);
+            let arrived = now.mono_ns;
+            let excused = now.mono_ns;
             self.responses.insert(message.from, Response { arrived, excused });
         }
         match message.get_msg_type() {
             MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
-                let (heartbeat, alive) = (now.mono_ns, now.mono_ns);
+                let heartbeat = now.mono_ns;
+                let alive = now.mono_ns;
                 self.members.insert(message.from, Contact { heartbeat, alive });
             }
             // The sender runs, but neither leads nor follows. It may have restarted or stepped down.
@@ -148,7 +150,8 @@ impl StateMachine {
 
     /// Records that `member` has relayed a heartbeat of `node`.
     pub(crate) fn record_relay(&mut self, member: u64, node: &NodeId, now: Now) {
-        let (relays, view) = (&mut self.contacts.relays, self.store.view());
+        let relays = &mut self.contacts.relays;
+        let view = self.store.view();
         relays.insert(node.clone(), (member, now.mono_ns));
         if relays.len() > 2 * view.node_count() {
             relays.retain(|node, _| view.node(node).is_some());
@@ -173,7 +176,8 @@ impl StateMachine {
     }
 
     fn excuse_nodes_of(&mut self, member: u64, silent_since: u64, now: Now) {
-        let (own, relays) = (self.node_of(member), self.contacts.relays.iter());
+        let own = self.node_of(member);
+        let relays = self.contacts.relays.iter();
         let relayed = relays.filter(|(node, (relay, _))| *relay == member && own.as_ref() != Some(node));
         let inputs = Vec::from_iter(relayed.map(|(node, (_, at))| PlannerInput::Delayed {
             node: node.clone(),

@@ -565,7 +565,8 @@ fn create_large_service(harness: &mut Harness, number: u64) {
 fn create_large_services(harness: &mut Harness, bytes: usize) -> (usize, usize) {
     harness.machine = machine_with(config_by_bytes(), harness.disk.clone());
     harness.bootstrap();
-    let (mut saved, mut peak) = (BTreeSet::new(), 0);
+    let mut saved = BTreeSet::new();
+    let mut peak = 0;
     for number in 0..100 {
         create_large_service(harness, number);
         if let Some(snapshot) = &mut harness.disk.snapshot

@@ -59,7 +59,8 @@ impl History {
 
     /// Returns the states before and after a request's entry, if both were observed.
     pub(super) fn around(&self, request: &RequestId) -> Option<(&StoreView, &StoreView)> {
-        let (epoch, index) = (self.view.epoch(), self.view.request_outcome(request)?.index);
+        let epoch = self.view.epoch();
+        let index = self.view.request_outcome(request)?.index;
         self.at(Position {
             epoch,
             index: index - 1,
@@ -122,7 +123,8 @@ impl History {
                 .map(messages::rewrite_event),
         );
         let new = Vec::from_iter(&rewritten);
-        let (mut slots, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut slots = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
         for event in &new {
             check_event(event)?;
             crate::outcomes::check_event(&self.view, event)?;
@@ -173,10 +175,8 @@ fn check_event(event: &Event) -> Result<(), String> {
 
 fn check_task(old: &Task, new: &Task) -> Result<(), String> {
     let id = &new.id;
-    let (before, after) = (
-        (old.status.attempt, old.status.state),
-        (new.status.attempt, new.status.state),
-    );
+    let before = (old.status.attempt, old.status.state);
+    let after = (new.status.attempt, new.status.state);
     if after < before {
         return Err(format!("task {id} went back from {before:?} to {after:?}"));
     }

@@ -123,7 +123,8 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
 
 /// Runs seeds from `start` on all cores until all are done or `visit` returns true.
 fn for_each_seed(arguments: &Arguments, visit: impl Fn(Outcome) -> bool + Sync) {
-    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let next = AtomicU64::new(0);
+    let stop = AtomicBool::new(false);
     let work = || {
         while !stop.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -166,13 +167,15 @@ fn run_seeds(arguments: &Arguments) -> io::Result<bool> {
     }
     let time = started.elapsed().as_secs_f64();
     let rate = steps as f64 / time;
-    let (seeds, count) = (arguments.seeds, failed.len());
+    let seeds = arguments.seeds;
+    let count = failed.len();
     writeln!(
         out,
         "{seeds} seeds, {count} failed; {steps} steps in {time:.1} s, {rate:.0} steps/s"
     )?;
     print_counters(&mut out, &counters)?;
-    let (faults, waits) = (counters.missing_faults(), counters.missing_waits());
+    let faults = counters.missing_faults();
+    let waits = counters.missing_waits();
     let requests = counters.missing_requests();
     writeln!(
         out,
@@ -184,13 +187,15 @@ fn run_seeds(arguments: &Arguments) -> io::Result<bool> {
 }
 
 fn print_counters(out: &mut io::Stdout, counters: &Counters) -> io::Result<()> {
-    let (acknowledged, refused, unknown) =
-        (counters.acknowledged, counters.refused, counters.outcome_unknown);
+    let acknowledged = counters.acknowledged;
+    let refused = counters.refused;
+    let unknown = counters.outcome_unknown;
     writeln!(
         out,
         "writes: {acknowledged} acknowledged, {refused} refused, {unknown} of unknown outcome"
     )?;
-    let (reads, refused) = (counters.reads, counters.reads_refused);
+    let reads = counters.reads;
+    let refused = counters.reads_refused;
     writeln!(out, "reads: {reads} answered, {refused} refused")?;
     writeln!(out, "network tables compared: {}", counters.tables)?;
     for (fault, count) in &counters.faults {
@@ -281,7 +286,8 @@ fn measure_reconnects() -> io::Result<()> {
     for node in 0..SAMPLES {
         fleet.connect(node..node + 1);
         let ended = fleet.fail_task(node).map_err(io::Error::other)?;
-        let (started, mut longest) = (Instant::now(), Duration::ZERO);
+        let started = Instant::now();
+        let mut longest = Duration::ZERO;
         for first in (0..nodes).step_by(SESSION_BATCH) {
             let step = Instant::now();
             fleet.connect(first..first + SESSION_BATCH);

@@ -219,8 +219,10 @@ impl World {
     }
 
     fn decide(&mut self, at: usize) -> Step {
-        let (agent, mut device) = (&self.agents[at], self.pair.device(at));
-        let (is_primary, handover) = (agent.known.primary.node == agent.id, agent.known.handover);
+        let agent = &self.agents[at];
+        let mut device = self.pair.device(at);
+        let is_primary = agent.known.primary.node == agent.id;
+        let handover = agent.known.handover;
         match (self.omitted, &mut device) {
             (Some(Check::NoRestartSinceSync | Check::AskAfterRestart), Some(it))
                 if it.disk == Disk::Consistent =>
@@ -261,7 +263,8 @@ impl World {
     }
 
     fn execute(&mut self, at: usize, action: Action) -> Result<(), String> {
-        let (agent, side) = (&self.agents[at], &mut self.pair.sides[at]);
+        let agent = &self.agents[at];
+        let side = &mut self.pair.sides[at];
         if action == Action::Connect {
             (side.term, side.discards) = (
                 Some(agent.known.term),
@@ -300,7 +303,8 @@ impl World {
     }
 
     fn apply(&mut self, from: usize, known: &Mirror, proposal: Option<Proposal>) -> bool {
-        let (node, mut record) = (&self.agents[from].id, self.store.clone());
+        let node = &self.agents[from].id;
+        let mut record = self.store.clone();
         record.attest(node, known, self.epoch, WallTime(0));
         let seen = if self.omits(Check::CompareGeneration) {
             record.generation

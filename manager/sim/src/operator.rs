@@ -180,7 +180,8 @@ fn lifecycle_request(service: &Service, rng: &mut Rng) -> Request {
 }
 
 fn update_request(service: &Arc<Service>, rng: &mut Rng) -> Option<Request> {
-    let (reference, version) = (service.spec.name.clone(), service.meta.version);
+    let reference = service.spec.name.clone();
+    let version = service.meta.version;
     Some(match rng.between(0, 4) {
         0 => Request::RollbackService {
             reference,
@@ -219,7 +220,8 @@ fn scalable(services: &[&Arc<Service>], rng: &mut Rng) -> Option<String> {
 
 /// Changes the config of a stack, which updates its users, or creates or removes an unused one.
 fn payload_request(view: &StoreView, rng: &mut Rng) -> Request {
-    let (kind, name) = (PayloadKind::Config, "unused".to_owned());
+    let kind = PayloadKind::Config;
+    let name = "unused".to_owned();
     let content = rng.between(0, 3).to_string().into_bytes().into();
     let payloads: Vec<_> = view.payloads().filter(|it| it.stack.is_some()).collect();
     match rng.pick(&payloads) {

@@ -51,10 +51,8 @@ pub(crate) fn check_restore(view: &StoreView, event: &Event) -> Result<(), Strin
             && tasks.any(|task| (task.revision, task.status.state) == (service.revision, TaskState::Complete))
     };
     for service in view.services().map(AsRef::as_ref).filter(is_affected) {
-        let (name, problems) = (
-            &service.spec.name,
-            problems::of_service(view, service, view.now()),
-        );
+        let name = &service.spec.name;
+        let problems = problems::of_service(view, service, view.now());
         let is_listed = problems
             .iter()
             .any(|problem| problem.kind == "migration-outdated");

@@ -44,7 +44,8 @@ impl Executions {
         let Some(service) = view.service(&process.service) else {
             return Ok(());
         };
-        let (name, run) = (&service.spec.name, process.run);
+        let name = &service.spec.name;
+        let run = process.run;
         let key = (service.id.clone(), run, process.slot.clone());
         if process.restart == RestartCondition::None && !self.0.insert(key) {
             return Err(format!(
@@ -167,7 +168,8 @@ fn check_data(view: &StoreView, old: Option<&Task>, task: &Task) -> Result<(), S
     else {
         return Ok(());
     };
-    let (id, here) = (&task.id, node.name());
+    let id = &task.id;
+    let here = node.name();
     // A service that is constrained to other nodes gets a volume of its own, unless it has written to this one.
     let is_meant = |other: &Node| {
         let Some(spec) = view.service(&task.service).map(|service| &service.spec) else {

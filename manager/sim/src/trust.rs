@@ -31,7 +31,8 @@ pub(super) fn check_event(view: &StoreView, event: &Event) -> Result<(), String>
     let (Object::Cluster(new), Some(Object::Cluster(old))) = (&event.object, &event.old) else {
         return Ok(());
     };
-    let (new, old) = (&new.status, &old.status);
+    let new = &new.status;
+    let old = &old.status;
     if new.root_certificate != old.root_certificate
         && (new.sealed_root_key != new.root_certificate.as_bytes()
             || !old.roots().contains(&new.root_certificate))

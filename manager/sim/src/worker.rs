@@ -326,7 +326,8 @@ impl Worker {
     }
 
     fn assign(&mut self, assignment: &TaskAssignment, hold_until: u64, now: u64) -> Result<(), String> {
-        let (id, desired) = (&assignment.task.id, assignment.task.desired);
+        let id = &assignment.task.id;
+        let desired = assignment.task.desired;
         if self.unassigned.contains(id) {
             return Err(format!("task {id} was assigned again after it was unassigned"));
         }

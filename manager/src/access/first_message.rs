@@ -12,7 +12,8 @@ const PREFIX_BYTES: usize = 5;
 
 /// Returns the first message. It is empty if the body has none that a handler would accept.
 pub(crate) async fn peek_message(body: &mut Body) -> Bytes {
-    let (mut data, mut last) = (BytesMut::new(), None);
+    let mut data = BytesMut::new();
+    let mut last = None;
     while message_end(&data).is_some_and(|end| data.len() < end) {
         match body.frame().await {
             Some(Ok(frame)) if frame.is_data() => {

@@ -102,7 +102,8 @@ where
 {
     let path = request.uri().path().to_owned();
     let _in_progress = guard.track_call(&path);
-    let (request_id, address) = (request_id(&request), address(&request));
+    let request_id = request_id(&request);
+    let address = address(&request);
     let mut caller = Caller {
         peer: peer(&request),
         request_id: request_id.clone(),

@@ -34,7 +34,9 @@ impl Peer {
 
     pub(super) fn parse(text: &str, cluster: &ClusterId) -> Option<Self> {
         let mut words = text.splitn(3, ' ');
-        let (kind, second, third) = (words.next()?, words.next(), words.next());
+        let kind = words.next()?;
+        let second = words.next();
+        let third = words.next();
         let node = |role| Some(Identity::node(cluster.clone(), third?.parse().ok()?, role));
         let identity = match kind {
             "nobody" => return Some(Self::Anonymous),

@@ -147,7 +147,8 @@ async fn start(state: &Path) -> (TestManager, Root) {
 async fn authorizes_every_rpc_by_role() {
     let state = tempfile::tempdir().unwrap();
     let (manager, root) = start(state.path()).await;
-    let (worker, demoted) = (node_id(1), node_id(2));
+    let worker = node_id(1);
+    let demoted = node_id(2);
     add_worker(&manager, &worker).await;
     add_worker(&manager, &demoted).await;
     let removed = node_id(4);
@@ -359,7 +360,8 @@ fn unknown_manager_may_send_raft_messages_but_not_writes() {
         cluster.clone(),
         DriverHandle::stopped(empty, LeaderState::default()).0,
     );
-    let (send, write) = ("/shoal.v1.Raft/Send", "/shoal.v1.Control/CreateService");
+    let send = "/shoal.v1.Raft/Send";
+    let write = "/shoal.v1.Control/CreateService";
     for (cluster, role, path, expected) in [
         (&cluster, Role::Manager, send, true),
         (&cluster, Role::Manager, write, false),

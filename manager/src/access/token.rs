@@ -45,7 +45,8 @@ impl AccessGuard {
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
             .unwrap_or_default()
             .1;
-        let (peer, mut is_same) = (self.authenticate(token).await?, false);
+        let peer = self.authenticate(token).await?;
+        let mut is_same = false;
         connection
             .bearer
             .send_modify(|bearer| is_same = *bearer.get_or_insert_with(|| peer.clone()) == peer);

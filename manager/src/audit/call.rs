@@ -108,7 +108,8 @@ impl AuditedCall {
 
     /// Adds the node that the call is for, and the remote client of a Docker API.
     pub(crate) fn with_metadata(mut self, view: &StoreView, headers: &HeaderMap) -> Self {
-        let (record, text) = (&mut self.record, |key: &str| headers.get(key)?.to_str().ok());
+        let record = &mut self.record;
+        let text = |key: &str| headers.get(key)?.to_str().ok();
         if let Some(node) = text(NODE_HEADER.as_str()) {
             let name = describe::name_of_id(view, node);
             let details = format!("{} on {}", record.details, name.as_deref().unwrap_or(node));
@@ -145,7 +146,8 @@ impl AuditedCall {
         self.log.append(self.record.clone());
         for (passage, offset) in continued.into_iter().zip(1..) {
             // The log is ordered by time.
-            let (id, wall) = (record_id(), self.record.wall + offset);
+            let id = record_id();
+            let wall = self.record.wall + offset;
             self.log.append(AuditRecord {
                 id,
                 wall,

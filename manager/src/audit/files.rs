@@ -101,7 +101,9 @@ fn count_loss(lost: &AtomicU64, error: &dyn std::error::Error) {
 }
 
 fn select(files: Vec<File>, query: AuditQuery) -> io::Result<AuditRecords> {
-    let (mut selection, mut damaged, mut line) = (Selection::new(query), 0, Vec::new());
+    let mut selection = Selection::new(query);
+    let mut damaged = 0;
+    let mut line = Vec::new();
     for mut reader in files.into_iter().map(BufReader::new) {
         while reader.read_until(b'\n', &mut line)? > 0 {
             match serde_json::from_slice(&line) {
@@ -155,7 +157,8 @@ impl Series {
                 .create(dir)
                 .and_then(|()| open())
         })?;
-        let (length, mut last) = (file.metadata()?.len(), *b"\n");
+        let length = file.metadata()?.len();
+        let mut last = *b"\n";
         file.read_at(&mut last, length.saturating_sub(1))?;
         // A power failure or a full disk may have left a partial line.
         let separator = if last == *b"\n" { "" } else { "\n" };

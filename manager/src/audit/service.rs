@@ -43,11 +43,9 @@ impl Audit for AuditLog {
         let reads = addresses
             .iter()
             .map(|(id, address)| timeout(READ_TIMEOUT, self.read_from(*id, address, query.clone())));
-        let (logs, mut selection, mut warnings) = (
-            join_all(Vec::from_iter(reads)).await,
-            Selection::new(query),
-            Vec::new(),
-        );
+        let logs = join_all(Vec::from_iter(reads)).await;
+        let mut selection = Selection::new(query);
+        let mut warnings = Vec::new();
         for (address, log) in addresses.values().zip(logs) {
             match log
                 .unwrap_or_else(|_| Err(Status::unavailable("timed out")))
@@ -110,7 +108,8 @@ impl AuditLog {
 
 /// Sends this manager's records to the others. One that is unreachable misses them and delays no other.
 pub(super) async fn replicate(member: Arc<AuditMember>, mut queue: mpsc::Receiver<AuditRecord>) {
-    let (mut peers, mut batch) = (BTreeMap::new(), Vec::new());
+    let mut peers = BTreeMap::new();
+    let mut batch = Vec::new();
     while queue.recv_many(&mut batch, MAX_RECORDS as usize).await > 0 {
         let mut addresses = member.addresses.all();
         addresses.remove(&member.raft_id);

@@ -24,7 +24,8 @@ pub async fn audit_socket_call(
     queue: mpsc::Sender<AuditRecord>,
     recorded: impl Future<Output = ()>,
 ) -> Response<Body> {
-    let (path, mut call) = (request.uri().path().to_owned(), None);
+    let path = request.uri().path().to_owned();
+    let mut call = None;
     // The Docker API reports events beside the calls that cause them.
     if recorded_fields(&path).is_some() && !path.ends_with("/EventRecord") {
         let message = if describe::reads_request(&path) {
@@ -55,7 +56,8 @@ pub async fn audit_socket_call(
 impl AuditLog {
     /// Appends a node's record under that node's name, so that it can neither replace nor imitate another's.
     pub(super) fn append_reported(&self, node: &NodeId, record: &AuditRecord) {
-        let (view, now) = (self.member.handle.view(), crate::driver::wall_now());
+        let view = self.member.handle.view();
+        let now = crate::driver::wall_now();
         let uid = record
             .user
             .strip_prefix("socket:")

@@ -133,7 +133,9 @@ impl DiskWriter {
     }
 
     pub(super) fn save_snapshot(&mut self, job: SnapshotJob) {
-        let (snapshots, finished, codec) = (self.snapshots.clone(), self.finished.clone(), self.codec);
+        let snapshots = self.snapshots.clone();
+        let finished = self.finished.clone();
+        let codec = self.codec;
         while self.saving.try_join_next().is_some() {}
         self.saving.spawn_blocking(move || {
             let cluster = job.store.view().cluster();
@@ -144,7 +146,8 @@ impl DiskWriter {
                 data: codec().encode_snapshot(&job.store.export()),
                 conf_state: job.conf_state,
             };
-            let (index, bytes) = (snapshot.index, snapshot.data.len());
+            let index = snapshot.index;
+            let bytes = snapshot.data.len();
             drop(finished.send(match snapshots.save(&snapshot) {
                 Ok(()) => DiskEvent::SnapshotSaved { index, bytes },
                 Err(error) => DiskEvent::SnapshotNotSaved { index, error },
@@ -154,7 +157,8 @@ impl DiskWriter {
 
     /// Encodes a snapshot for a follower.
     pub(super) fn encode_snapshot(&self, job: SnapshotJob) {
-        let (finished, codec) = (self.finished.clone(), self.codec);
+        let finished = self.finished.clone();
+        let codec = self.codec;
         tokio::task::spawn_blocking(move || {
             let snapshot = Box::new(job.encode(codec().as_ref()));
             drop(finished.send(DiskEvent::SnapshotEncoded(snapshot)));

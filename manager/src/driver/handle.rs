@@ -332,7 +332,8 @@ impl SessionFeed {
 
     pub async fn update_description(&self, description: NodeDescription) -> Result<(), WriteError> {
         self.handle.record_conditions(&self.node, &description);
-        let (node, description) = (self.node.clone(), Box::new(description));
+        let node = self.node.clone();
+        let description = Box::new(description);
         self.handle
             .session_input(Input::DescriptionChanged { node, description })
             .await
@@ -361,7 +362,8 @@ impl SessionFeed {
 
     /// Closes the session. `goodbye` means that the node is shutting down gracefully.
     pub async fn close(self, goodbye: bool) {
-        let (node, number) = (self.node.clone(), self.number);
+        let node = self.node.clone();
+        let number = self.number;
         drop(
             self.handle
                 .session_command(Command::CloseSession {

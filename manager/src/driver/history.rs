@@ -192,7 +192,8 @@ mod tests {
         let mut store = Store::new();
         let mut history = EventHistory::new(store.view(), WallTime(0));
         record(&mut history, &mut store, 1..=10, 3);
-        let (mut index, mut seen) = (0, 0);
+        let mut index = 0;
+        let mut seen = 0;
         loop {
             let page = history.after(index, 4, 12).unwrap();
             assert_eq!(page.events.len() % 3, 0);

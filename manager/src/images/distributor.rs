@@ -76,7 +76,8 @@ impl ImageDistributor {
         image: &str,
         mut failed: Vec<NodeId>,
     ) -> SourceAssignment {
-        let (state, deadline) = (self.state(image), Instant::now() + WAIT_TIMEOUT);
+        let state = self.state(image);
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut found = holders(&self.finder.view(), receiver, image);
         found
             .iter()
@@ -136,7 +137,8 @@ impl ImageDistributor {
         image: &str,
         failed: &[NodeId],
     ) -> Choice {
-        let (view, now) = (self.finder.view(), Instant::now());
+        let view = self.finder.view();
+        let now = Instant::now();
         let has_variant = has_same_variant(&view, receiver, image);
         let is_usable = |node: &NodeId| !failed.contains(node) && is_ready(&view, node) && has_variant(node);
         let mut distribution = lock(&state.distribution);

@@ -23,7 +23,8 @@ pub(crate) fn keep_platforms(view: &StoreView, new: &mut TaskSpec, old: &TaskSpe
     let allows = |platforms: &[Platform], arch: &str| {
         platforms.is_empty() || platforms.iter().any(|platform| platform.arch == arch)
     };
-    let (found, stored) = (&mut new.placement.platforms, &old.placement.platforms);
+    let found = &mut new.placement.platforms;
+    let stored = &old.placement.platforms;
     let selects_same_nodes = architectures(view)
         .into_iter()
         .all(|arch| allows(found, arch) == allows(stored, arch));

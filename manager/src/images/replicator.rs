@@ -70,8 +70,10 @@ impl LeaderTask for ImageReplicator {
 
     async fn lead(&self, _term: u64) {
         let mut images: BTreeMap<String, TrackedImage> = BTreeMap::new();
-        let (mut examinations, mut removals) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let (mut scanned, mut ready) = (None, BTreeSet::new());
+        let mut examinations = FuturesUnordered::new();
+        let mut removals = FuturesUnordered::new();
+        let mut scanned = None;
+        let mut ready = BTreeSet::new();
         let mut ticks = interval(SCAN_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -77,7 +77,8 @@ impl NodeSurvey {
         limit: usize,
     ) -> Vec<(NodeId, Q::Match)> {
         self.hanging().retain(|node| query.is_ready(node));
-        let (deadline, is_concluded) = (Instant::now() + self.total_timeout, &AtomicBool::new(false));
+        let deadline = Instant::now() + self.total_timeout;
+        let is_concluded = &AtomicBool::new(false);
         stream::iter(nodes)
             .take_until(sleep_until(deadline))
             .map(|node| async move {

@@ -53,12 +53,11 @@ impl LeaderTask for Renewals {
 
 async fn lead(handle: &DriverHandle) {
     let issuer = &Issuer::new(handle.clone());
-    let (mut jobs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut jobs = FuturesUnordered::new();
+    let mut busy = BTreeSet::new();
     // When to ask for advice next, and when each host was last ordered.
-    let (mut advised, mut ordered) = (
-        BTreeMap::<String, Instant>::new(),
-        BTreeMap::<String, Instant>::new(),
-    );
+    let mut advised = BTreeMap::<String, Instant>::new();
+    let mut ordered = BTreeMap::<String, Instant>::new();
     let mut email = None;
     let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -72,7 +71,8 @@ async fn lead(handle: &DriverHandle) {
             }
             _ = ticks.tick() => {}
         }
-        let (view, now) = (handle.view(), wall_now());
+        let view = handle.view();
+        let now = wall_now();
         if certificates::obsolete(&view, now).next().is_some() {
             drop(issuer.propose(RoutingChange::RemoveObsoleteCertificates).await);
         }

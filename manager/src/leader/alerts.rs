@@ -94,7 +94,8 @@ pub(crate) async fn report_storage_failure(view: &shoal_core::store::StoreView, 
     let ([node], Some(cluster)) = (&Vec::from_iter(view.managers())[..], view.cluster()) else {
         return;
     };
-    let (subject, condition) = (Subject::Node(node.name().to_owned()), NodeCondition::DiskFailed);
+    let subject = Subject::Node(node.name().to_owned());
+    let condition = NodeCondition::DiskFailed;
     let problem = subject.has(
         condition.name(),
         format!("the only manager has stopped: {cause}"),

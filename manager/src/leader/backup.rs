@@ -123,7 +123,8 @@ impl ClusterBackups {
 
     /// Captures the current state and copies its images from the nodes.
     pub(crate) async fn stage(&self) -> Result<StagedBackup, BackupError> {
-        let ((view, digest), time) = (self.handle.digest(), wall_now());
+        let (view, digest) = self.handle.digest();
+        let time = wall_now();
         check_cluster(&view).map_err(BackupError::Rejected)?;
         fs::create_dir_all(&self.staging_root)?;
         let dir = TempDir::new_in(&self.staging_root)?;
@@ -150,13 +151,15 @@ impl ClusterBackups {
             repository: repository.clone(),
         };
         let mut listed = backups_in(self.run_in(store, &list).await?.0);
-        let (history, now) = (History::of_cluster(&self.handle.view()), wall_now());
+        let history = History::of_cluster(&self.handle.view());
+        let now = wall_now();
         if trigger == Trigger::Schedule && history.would_supersede(&listed) {
             return Err(BackupError::EarlierCluster);
         }
         let generation = history.next_generation(&listed, now);
         let cluster_id = self.handle.view().cluster().map(|cluster| cluster.id.to_string());
-        let (staged, password) = (self.stage().await?, repository.password.clone());
+        let staged = self.stage().await?;
+        let password = repository.password.clone();
         let staged = blocking(move || staged.write_state_file(&password).map(|()| staged)).await?;
         let scratch = TempDir::new_in(&self.staging_root)?;
         let job = Job::Backup(BackupJob {
@@ -193,7 +196,8 @@ impl ClusterBackups {
     /// Applies the policy's retention and records the result. Returns warnings, which include a failure.
     async fn expire(&self, store: &BackupStore, history: &History, listed: &[Backup]) -> Vec<String> {
         let policy = self.handle.view().cluster().and_then(|it| it.spec.backup.clone());
-        let (mut warnings, mut error) = (Vec::new(), String::new());
+        let mut warnings = Vec::new();
+        let mut error = String::new();
         if let Some(policy) = policy.filter(|policy| policy.store == store.name && !policy.keep.keeps_all()) {
             let job = Job::Expire {
                 repository: store.repository(CLUSTER_REPOSITORY),

@@ -60,7 +60,8 @@ impl LeaderTask for AddressKeeper {
     const NAME: &'static str = "addresses";
 
     async fn lead(&self, _term: u64) {
-        let (mut jobs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut jobs = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
         loop {
             let view = self.handle.view();
             for (address, state) in floating::all(&view).filter(|(address, _)| busy.insert(*address)) {

@@ -13,7 +13,9 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(handle: &DriverHandle, run: HookRun) -> Result<(), String> {
-    let (job, name, start) = (run.job.clone(), run.name.clone(), Instant::now());
+    let job = run.job.clone();
+    let name = run.name.clone();
+    let start = Instant::now();
     let propose = |change| handle.propose(Request::ChangeRouting(change), None);
     propose(RoutingChange::RunHook(run))
         .await

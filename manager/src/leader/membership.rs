@@ -99,7 +99,8 @@ impl MembershipReconciler {
             MembershipStep::Remove(member) => MemberChange::Remove(*member),
             MembershipStep::HandOver => return self.handle.transfer_leadership(None).await,
             MembershipStep::Retire { node, raft_id } => {
-                let (node, raft_id) = (node.clone(), *raft_id);
+                let node = node.clone();
+                let raft_id = *raft_id;
                 let retire = Request::Retire { node, raft_id };
                 return self.handle.propose(retire, None).await.map(drop);
             }

@@ -47,7 +47,8 @@ impl LeaderTask for MirrorRunner {
 impl MirrorRunner {
     /// Asks the ready nodes whether they can have a copy, and for the size of these volumes.
     pub(crate) async fn probe(&self, names: Vec<String>) -> Probes {
-        let (view, request) = (self.handle.view(), v1::ProbeMirrorRequest { names });
+        let view = self.handle.view();
+        let request = v1::ProbeMirrorRequest { names };
         let ask = async |node: NodeId| {
             let response = timeout(
                 PROBE_TIMEOUT,
@@ -168,10 +169,8 @@ pub(crate) fn of_node(view: &StoreView, node: &NodeId) -> BTreeMap<String, u64> 
 }
 
 pub(crate) fn summary(view: &StoreView, name: &str, mirror: &Mirror) -> v1::MirrorSummary {
-    let (is_stuck, is_serving) = (
-        status::trouble(view, mirror).is_some(),
-        mirror.has_data() && placement::is_usable(view, name, mirror),
-    );
+    let is_stuck = status::trouble(view, mirror).is_some();
+    let is_serving = mirror.has_data() && placement::is_usable(view, name, mirror);
     v1::MirrorSummary {
         size: mirror.size,
         used_percent: mirror.primary.report.used_percent,

@@ -80,9 +80,11 @@ impl Problems for ProblemsService {
         &self,
         request: Request<v1::ListVerdictsRequest>,
     ) -> Result<Response<v1::ListVerdictsResponse>, Status> {
-        let (full, now) = (self.0.view(), self.0.now());
+        let full = self.0.view();
+        let now = self.0.now();
         let visible = CallScope::of(&request).view(full.clone());
-        let (mut verdicts, mut by_stack) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut verdicts = Vec::new();
+        let mut by_stack = BTreeMap::<_, Vec<_>>::new();
         for service in visible.services().filter_map(|service| full.service(&service.id)) {
             let found = verdict::of_service(&full, service, now);
             by_stack.entry(service.stack.as_ref()).or_default().push(found);

@@ -69,8 +69,10 @@ impl LeaderTask for VolumeRunner {
             index: term,
         };
         let jobs = NodeJobs::new(self.handle.clone(), self.broker.clone(), Some(leader));
-        let (mut tasks, mut running) = (JoinSet::new(), Vec::<(Chore, AbortHandle)>::new());
-        let (mut applied, mut next_schedule) = (self.handle.applied(), Instant::now());
+        let mut tasks = JoinSet::new();
+        let mut running = Vec::<(Chore, AbortHandle)>::new();
+        let mut applied = self.handle.applied();
+        let mut next_schedule = Instant::now();
         loop {
             // Forget finished chores before reading the store, so that the view includes their results.
             while tasks.try_join_next().is_some() {}
@@ -167,7 +169,8 @@ impl VolumeRunner {
         jobs.run(&operation.node, job)
             .await
             .map_err(|error| error.to_string())?;
-        let (id, attempt) = (id.clone(), operation.attempts);
+        let id = id.clone();
+        let attempt = operation.attempts;
         self.propose(VolumeChange::Advance {
             id,
             attempt,

@@ -123,7 +123,8 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         facts.node.clone(),
         IdGen::new(rand::random()),
     );
-    let (membership, nodes) = (components.membership.clone(), components.nodes.clone());
+    let membership = components.membership.clone();
+    let nodes = components.nodes.clone();
     let control = ControlService::new(handle(), resolver, facts, membership, nodes);
     let watch = WatchService::new(handle(), components.streams_shutdown.clone());
     let streaming = components.streams_shutdown.clone();
@@ -131,10 +132,8 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let changes = NodeChangesService::new(handle(), streaming.clone());
     let routing = RoutingService::new(handle(), components.nodes.clone(), streaming.clone());
     let automation = AutomationService::new(handle(), components.nodes.clone(), streaming.clone());
-    let (logs, exec) = (
-        LogsService::new(handle(), broker.clone(), components.nodes.clone()),
-        ExecService::new(handle(), broker.clone()),
-    );
+    let logs = LogsService::new(handle(), broker.clone(), components.nodes.clone());
+    let exec = ExecService::new(handle(), broker.clone());
     let dispatcher = DispatcherService::new(
         handle(),
         broker.clone(),

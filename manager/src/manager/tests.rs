@@ -111,10 +111,12 @@ async fn rejects_second_manager_on_same_dir() {
 
 #[tokio::test]
 async fn rejects_dir_of_another_cluster() {
-    let (ours, theirs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let ours = tempfile::tempdir().unwrap();
+    let theirs = tempfile::tempdir().unwrap();
     let manager = TestManager::bootstrap(ours.path()).await;
     let other = TestManager::bootstrap(theirs.path()).await;
-    let (credentials, cluster) = (manager.credentials.clone(), manager.cluster.clone());
+    let credentials = manager.credentials.clone();
+    let cluster = manager.cluster.clone();
     // A certificate of this cluster for a key that did not wrap the directory's keys.
     let root = manager.root(ours.path());
     let identity = Identity::node(cluster, manager.node.clone(), shoal_core::model::Role::Manager);
@@ -178,7 +180,8 @@ async fn reports_damaged_log() {
 
 #[tokio::test]
 async fn restarts_quickly_after_crash_without_data_loss() {
-    let (state, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let state = tempfile::tempdir().unwrap();
+    let crashed = tempfile::tempdir().unwrap();
     let manager = TestManager::bootstrap(state.path()).await;
     let mut client = control(&manager, state.path()).await;
     let expect: Vec<String> = (0..50).map(|n| format!("web-{n:02}")).collect();
@@ -302,10 +305,8 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() {
 async fn every_leader_task_recovers_from_a_panic() {
     let state = tempfile::tempdir().unwrap();
     let manager = TestManager::bootstrap(state.path()).await;
-    let (handle, mut control) = (
-        manager.manager.handle().clone(),
-        control(&manager, state.path()).await,
-    );
+    let handle = manager.manager.handle().clone();
+    let mut control = control(&manager, state.path()).await;
     let metrics = handle.metrics();
     let names = [
         "addresses",

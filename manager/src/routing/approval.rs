@@ -94,7 +94,8 @@ impl Router {
             return Response::from_parts(head, body);
         }
         let frames = futures::stream::unfold((body, names), move |(mut body, mut names)| {
-            let (router, worker) = (self.clone(), worker.clone());
+            let router = self.clone();
+            let worker = worker.clone();
             async move {
                 let mut result = body.frame().await?;
                 if let Some(data) = result.as_ref().ok().and_then(Frame::data_ref) {
@@ -146,7 +147,8 @@ impl Router {
                 scope: CallScope::All,
             });
             // The layer wraps each service separately, so the inner one of the call has no `Ca`.
-            let (router, inner) = (self.clone(), self.0.relay_server.services.clone());
+            let router = self.clone();
+            let inner = self.0.relay_server.services.clone();
             async move { Ok::<_, Infallible>(router.0.leader.route(inner, request).await) }
         });
         CaClient::new(tower::util::BoxService::new(leader))

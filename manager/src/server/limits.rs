@@ -168,7 +168,8 @@ mod tests {
             let issued = WallTime(0);
             Peer::Certified { identity, issued }
         };
-        let (one, two) = (node(), node());
+        let one = node();
+        let two = node();
         let mut held: Vec<_> = (0..MAX_PER_PEER)
             .map(|_| limits.connection(&one).unwrap())
             .collect();

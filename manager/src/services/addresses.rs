@@ -21,10 +21,8 @@ impl FloatingAddresses for AddressesService {
         request: Request<v1::CreateAddressRequest>,
     ) -> RpcResult<v1::CreateAddressResponse> {
         let message = request.into_inner();
-        let (address, spec) = (
-            parse(&message.address)?,
-            FloatingSpec::try_from(message.spec.unwrap_or_default())?,
-        );
+        let address = parse(&message.address)?;
+        let spec = FloatingSpec::try_from(message.spec.unwrap_or_default())?;
         let change = AddressChange::Create(spec.clone());
         // Otherwise the write rejects the request, or recognises its repetition.
         if change.check(&self.0.handle.view(), address).is_ok() {

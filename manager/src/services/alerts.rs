@@ -28,11 +28,10 @@ impl Alerts for AlertsService {
             spec,
             request_id,
         } = request.into_inner();
-        let (spec, id) = (
-            AlertSpec::try_from(spec.unwrap_or_default())?,
-            parse_request_id(&request_id)?,
-        );
-        let (view, change) = (self.0.view(), AlertChange::Add(spec.clone()));
+        let spec = AlertSpec::try_from(spec.unwrap_or_default())?;
+        let id = parse_request_id(&request_id)?;
+        let view = self.0.view();
+        let change = AlertChange::Add(spec.clone());
         // A repeated request gets the result of the first.
         if id.as_ref().is_none_or(|id| view.request_outcome(id).is_none()) {
             change

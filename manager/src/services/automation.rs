@@ -42,14 +42,12 @@ impl Automation for AutomationService {
 
     async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> RpcResult<v1::RebalanceResponse> {
         let scope = CallScope::of(&request);
-        let (
-            v1::RebalanceRequest {
-                reference,
-                plan,
-                request_id,
-            },
-            now,
-        ) = (request.into_inner(), self.handle.now());
+        let v1::RebalanceRequest {
+            reference,
+            plan,
+            request_id,
+        } = request.into_inner();
+        let now = self.handle.now();
         if !plan {
             self.propose(&scope, AutomationChange::Rebalance { reference }, &request_id)
                 .await?;
@@ -70,7 +68,8 @@ impl Automation for AutomationService {
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> RpcResult<v1::ExplainResponse> {
         let scope = CallScope::of(&request);
-        let (autoscaler, now) = (self.autoscaler.clone(), self.handle.now());
+        let autoscaler = self.autoscaler.clone();
+        let now = self.handle.now();
         let lines = self.read(scope, request.into_inner().reference, move |view, service| {
             explain::automation(
                 view,

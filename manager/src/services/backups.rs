@@ -48,7 +48,8 @@ impl NamedRepository {
 
 impl VolumesService {
     fn resolve_repository(&self, reference: &v1::RepositoryRef) -> Result<NamedRepository, Status> {
-        let (view, store) = (self.handle.view(), reference.store.as_deref());
+        let view = self.handle.view();
+        let store = reference.store.as_deref();
         if reference.volume.is_empty() {
             let store = Arc::clone(backups::store_or_only(&view, store).map_err(refusal_status)?);
             return Ok(NamedRepository { store, volume: None });
@@ -215,7 +216,8 @@ impl Backups for VolumesService {
     }
 
     async fn list_backups(&self, request: Request<v1::RepositoryRef>) -> RpcResult<v1::ListBackupsResponse> {
-        let (scope, volume) = (CallScope::of(&request), &request.get_ref().volume);
+        let scope = CallScope::of(&request);
+        let volume = &request.get_ref().volume;
         if scope
             .rights()
             .is_some_and(|rights| volume.is_empty() || !volume_filter(&self.handle.view(), rights)(volume))
@@ -314,7 +316,8 @@ impl Backups for VolumesService {
             request_id,
         } = request.into_inner();
         let named = self.resolve_repository(&repository.unwrap_or_default())?;
-        let (store, repository) = (named.store.name.clone(), named.store.repository(&named.path()));
+        let store = named.store.name.clone();
+        let repository = named.store.repository(&named.path());
         let backup = self.changeable_backup(&named, &backup).await?;
         if backup.pinned {
             let details = Details::new(ErrorCode::InUse, format!("backup {:.8} is pinned", backup.id));

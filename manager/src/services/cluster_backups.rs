@@ -76,7 +76,8 @@ impl cluster_backups_server::ClusterBackups for ClusterBackupsService {
             status(Details::new(ErrorCode::Busy, message).with_hint("try again when one is complete"))
         })?;
         let (sender, receiver) = mpsc::channel(STREAM_CHUNKS);
-        let (backups, shutdown) = (self.backups.clone(), self.shutdown.clone());
+        let backups = self.backups.clone();
+        let shutdown = self.shutdown.clone();
         tokio::spawn(async move {
             let writer = ChunkWriter {
                 sender: sender.clone(),

@@ -422,7 +422,8 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::ExportContainersRequest>,
     ) -> RpcResult<v1::NodeContainers> {
-        let (view, node) = (self.handle.view(), calling_node(&request)?);
+        let view = self.handle.view();
+        let node = calling_node(&request)?;
         // A node that was removed during this call must not replace its copy with an empty one.
         resolve::node(&view, node.as_str()).map_err(refusal_status)?;
         let exported = transfer::export(&view, &node);

@@ -378,7 +378,8 @@ impl Control for ControlService {
         let view = CallScope::of(&request).view(self.handle.view());
         let message = request.into_inner();
         let tasks = Self::matching_tasks(&view, &message, &node_reference(&message.node, &receiving))?;
-        let (snapshot, summaries) = (view.clone(), self.summaries());
+        let snapshot = view.clone();
+        let summaries = self.summaries();
         let mut sent_revisions = std::collections::BTreeSet::new();
         let items = tasks.into_iter().map(move |task| {
             let mut summary = summaries.task(&snapshot, &task);

@@ -103,7 +103,8 @@ impl Dispatcher for DispatcherService {
             resume_from,
             history_changed,
         } = admit(&self.handle, &self.nodes, &node, &mut up).await?;
-        let (hostname, address) = (description.hostname.clone(), description.address.clone());
+        let hostname = description.hostname.clone();
+        let address = description.address.clone();
         let feed = self
             .handle
             .open_session(node.clone(), description)

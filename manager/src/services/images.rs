@@ -212,7 +212,8 @@ impl ImagesService {
     fn login(&self, task: &TaskId, digest: &str) -> Option<v1::RegistryLogin> {
         let view = self.handle.view();
         let task = view.task(task)?;
-        let (revision, service) = (view.revision(&task.revision_key())?, view.service(&task.service)?);
+        let revision = view.revision(&task.revision_key())?;
+        let service = view.service(&task.service)?;
         let mut images = revision.task.container.images();
         let (image, _) = images.find(|(_, known)| *known == Some(digest))?;
         Some(v1::RegistryLogin {

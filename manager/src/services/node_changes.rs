@@ -60,7 +60,8 @@ impl NodeChanges for NodeChangesService {
             node,
             output,
         };
-        let (shutdown, requests) = (self.shutdown.clone(), request.into_inner());
+        let shutdown = self.shutdown.clone();
+        let requests = request.into_inner();
         tokio::spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}

@@ -145,7 +145,8 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::ListPayloadsRequest>,
     ) -> RpcResult<v1::ListPayloadsResponse> {
-        let (scope, kind) = (CallScope::of(&request), parse_kind(request.get_ref().kind)?);
+        let scope = CallScope::of(&request);
+        let kind = parse_kind(request.get_ref().kind)?;
         let view = scope.view(self.handle.view());
         let of_kind = view.payloads().filter(|payload| payload.spec.kind == kind);
         let mut payloads: Vec<_> = of_kind.map(|payload| summary(&view, payload)).collect();

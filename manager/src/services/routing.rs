@@ -131,7 +131,8 @@ impl Routing for RoutingService {
         &self,
         request: Request<v1::SetMaintenanceRequest>,
     ) -> RpcResult<v1::SetMaintenanceResponse> {
-        let (scope, request) = (CallScope::of(&request), request.into_inner());
+        let scope = CallScope::of(&request);
+        let request = request.into_inner();
         let write = scope.write(Write::ChangeRouting(RoutingChange::Maintain {
             reference: request.reference.clone(),
             maintenance: request.maintenance.map(TryInto::try_into).transpose()?,
@@ -153,7 +154,9 @@ impl Routing for RoutingService {
         &self,
         request: Request<v1::FollowProxyConfigRequest>,
     ) -> RpcResult<Self::FollowProxyConfigStream> {
-        let (node, feed, shutdown) = (node_of(&request)?, Arc::clone(&self.feed), self.shutdown.clone());
+        let node = node_of(&request)?;
+        let feed = Arc::clone(&self.feed);
+        let shutdown = self.shutdown.clone();
         let (output, changes) = mpsc::channel(STREAM_CHUNKS);
         tokio::spawn(async move {
             tokio::select! {
@@ -169,10 +172,8 @@ impl Routing for RoutingService {
         for failure in self.record(node_of(&request)?, request.get_ref()) {
             self.propose(failure, "").await?;
         }
-        let (view, waiting) = (
-            self.handle.view(),
-            request.get_ref().waiting.iter().take(routes::MAX_ROUTES),
-        );
+        let view = self.handle.view();
+        let waiting = request.get_ref().waiting.iter().take(routes::MAX_ROUTES);
         for change in
             Vec::from_iter(waiting.filter_map(|id| autoscaler::wake(view.service(&id.parse().ok()?)?)))
         {
@@ -220,7 +221,8 @@ impl RoutingService {
             }
         }
         let updates: Vec<_> = canaries.keys().cloned().collect();
-        let (view, mut reports) = (self.handle.view(), self.handle.proxy_reports.current());
+        let view = self.handle.view();
+        let mut reports = self.handle.proxy_reports.current();
         reports.insert(
             node,
             NodeReport {
@@ -250,7 +252,8 @@ impl RoutingService {
     }
 
     fn problems(&self, view: &StoreView) -> Vec<String> {
-        let (mut nodes, reports) = (routes::serving_nodes(view), self.handle.proxy_reports.current());
+        let mut nodes = routes::serving_nodes(view);
+        let reports = self.handle.proxy_reports.current();
         if nodes.is_empty() {
             return vec!["no node matches the constraints of --route-nodes".to_owned()];
         }

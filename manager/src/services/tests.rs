@@ -252,7 +252,8 @@ async fn acknowledged_writes_survive_restart() {
         .unwrap()
         .into_inner()
         .id;
-    let (credentials, cluster) = (manager.credentials.clone(), manager.cluster.clone());
+    let credentials = manager.credentials.clone();
+    let cluster = manager.cluster.clone();
     manager.stop().await;
     let manager = TestManager::start(state.path(), credentials).await;
     assert_eq!(manager.cluster, cluster);
@@ -434,7 +435,8 @@ async fn watch_from_unknown_position_resyncs_without_secrets() {
 
 /// Returns whether a resync was received, and the objects of the following snapshot.
 async fn first_snapshot(stream: &mut tonic::Streaming<v1::WatchResponse>) -> (bool, Vec<v1::Object>) {
-    let (mut resync, mut objects) = (false, Vec::new());
+    let mut resync = false;
+    let mut objects = Vec::new();
     loop {
         match stream.message().await.unwrap().unwrap().response.unwrap() {
             WatchMessage::Resync(_) => resync = true,

@@ -39,7 +39,8 @@ impl Usage for UsageService {
         let view = CallScope::of(&request).view(self.handle.view());
         let request = request.into_inner();
         let mut calls = FuturesUnordered::new();
-        let (mut by_node, host) = (started_tasks(&view, &request.service)?, request.hosts);
+        let mut by_node = started_tasks(&view, &request.service)?;
+        let host = request.hosts;
         if host {
             for node in view.nodes() {
                 by_node.entry(&node.id).or_default();
@@ -77,10 +78,8 @@ impl Usage for UsageService {
     ) -> RpcResult<v1::GetUsageHistoryResponse> {
         let view = CallScope::of(&request).view(self.handle.view());
         let request = request.into_inner();
-        let (resolution, services) = (
-            resolution(request.seconds)?,
-            target_services(&view, request.target)?,
-        );
+        let resolution = resolution(request.seconds)?;
+        let services = target_services(&view, request.target)?;
         let query = v1::NodeUsageHistoryRequest {
             services: services.iter().map(ToString::to_string).collect(),
             coarse: resolution.step_seconds == COARSE.step_seconds,
@@ -88,11 +87,13 @@ impl Usage for UsageService {
         };
         let mut calls = FuturesUnordered::new();
         for node in nodes_with_history(&view, &services) {
-            let (mut client, query) = (self.nodes.client(&node.id), query.clone());
+            let mut client = self.nodes.client(&node.id);
+            let query = query.clone();
             calls.push(async move { (node, self.ask(node, client.node_usage_history(query)).await) });
         }
         let now = wall_now().0 / 1_000_000_000;
-        let (mut points, mut missing_nodes) = (Vec::new(), Vec::new());
+        let mut points = Vec::new();
+        let mut missing_nodes = Vec::new();
         while let Some((node, reported)) = calls.next().await {
             match reported {
                 Some(reported) => add_points(&mut points, &reported.points, resolution, now),

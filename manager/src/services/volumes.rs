@@ -205,7 +205,8 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::GetVolumeSettingsRequest>,
     ) -> RpcResult<v1::GetVolumeSettingsResponse> {
-        let (view, name) = (self.handle.view(), &request.get_ref().name);
+        let view = self.handle.view();
+        let name = &request.get_ref().name;
         let record = view.cluster_volume(name);
         let own = record.and_then(|record| record.policy.as_ref());
         let effective = own.cloned().or_else(|| {
@@ -261,7 +262,8 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::BackUpVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
-        let (scope, request) = (CallScope::of(&request), request.into_inner());
+        let scope = CallScope::of(&request);
+        let request = request.into_inner();
         let consistency = request
             .consistency
             .map(|_| request.consistency().try_into())
@@ -305,7 +307,8 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::RecoverVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
-        let (request, mut response) = (request.into_inner(), v1::StartedOperations::default());
+        let request = request.into_inner();
+        let mut response = v1::StartedOperations::default();
         let kept = self.recover_mirrors(&request, &mut response).await?;
         // A node whose mirror is broken need not be down.
         let groups = backups::lost_groups(&self.handle.view(), request.node.as_deref()).or_else(|it| {
@@ -336,7 +339,8 @@ impl Volumes for VolumesService {
             to,
             request_id,
         } = request.into_inner();
-        let (view, mut response) = (self.handle.view(), v1::StartedOperations::default());
+        let view = self.handle.view();
+        let mut response = v1::StartedOperations::default();
         let node_to_empty = if names.is_empty() { from.as_deref() } else { None };
         let Some(node) = node_to_empty else {
             let mut names = names.into_iter().collect();
@@ -392,7 +396,8 @@ impl Volumes for VolumesService {
                 .filter(|it| !it.is_finished())
                 .map(|it| it.step)
         };
-        let (jobs, before) = (self.runner.jobs(), step(&self.handle.view()));
+        let jobs = self.runner.jobs();
+        let before = step(&self.handle.view());
         // The client calls again if the operation is still running.
         drop(
             timeout(
@@ -401,7 +406,8 @@ impl Volumes for VolumesService {
             )
             .await,
         );
-        let (view, progress) = (self.handle.view(), self.runner.progress(&id));
+        let view = self.handle.view();
+        let progress = self.runner.progress(&id);
         let sees = CallScope::of(&request)
             .rights()
             .map(|rights| shoal_core::store::user_scope::volume_filter(&view, rights));

@@ -165,7 +165,8 @@ impl ClusterKey {
 
     /// Copies the key file to another directory of the same node.
     pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
-        let (from, target) = (from.join(CLUSTER_KEY_FILE), to.join(CLUSTER_KEY_FILE));
+        let from = from.join(CLUSTER_KEY_FILE);
+        let target = to.join(CLUSTER_KEY_FILE);
         fs::create_dir_all(to).map_err(|source| StorageError::io("make", to, source))?;
         let wrapped = fs::read(&from).map_err(|source| StorageError::io("read", &from, source))?;
         write_durably(&target, &wrapped)

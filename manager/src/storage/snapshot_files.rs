@@ -83,7 +83,8 @@ impl SnapshotFiles {
         };
         let (head, rest) = plain.split_at_checked(HEADER_BYTES).ok_or_else(too_short)?;
         let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or(0);
-        let (term, length) = (number(&head[..8]), number(&head[8..]));
+        let term = number(&head[..8]);
+        let length = number(&head[8..]);
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         let (members, data) = rest.split_at_checked(length).ok_or_else(too_short)?;
         let conf_state = records::decode_members(members, &path)?;

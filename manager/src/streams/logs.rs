@@ -114,7 +114,8 @@ impl Logs for LogsService {
                 tokio::spawn(async move { reader.drain().await });
             }
             LogTarget::Service(service) => {
-                let (handle, id) = (self.handle.clone(), service.id.clone());
+                let handle = self.handle.clone();
+                let id = service.id.clone();
                 let nodes = self.nodes.clone();
                 tokio::spawn(async move {
                     if include_removed {

@@ -60,7 +60,8 @@ impl PeerManagers {
         let mut calls = JoinSet::new();
         for (member, address) in self.addresses.all() {
             if member != self.raft_id {
-                let (managers, request) = (self.managers.clone(), request.clone());
+                let managers = self.managers.clone();
+                let request = request.clone();
                 calls.spawn(timeout(MANAGER_TIMEOUT, forward_via(managers, address, request)));
             }
         }

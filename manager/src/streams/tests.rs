@@ -53,7 +53,8 @@ async fn repeats_request_to_next_session() {
     let mut open = Box::pin(broker.open(&node, exec()));
     assert!(futures::poll!(&mut open).is_pending());
     let request = lost.try_recv().unwrap();
-    let (unrelated, mut next) = (broker.requests_for(&other), broker.requests_for(&node));
+    let unrelated = broker.requests_for(&other);
+    let mut next = broker.requests_for(&node);
     let repeated = tokio::select! {
         repeated = next.recv() => repeated,
         _ = &mut open => None,

@@ -158,7 +158,8 @@ fn leader_stays_and_rejects_writes_if_all_disks_are_full() {
         lab.input(member, Input::Disk { full: true });
     }
     lab.tick(200);
-    let (leader, term) = (lab.leader().unwrap(), lab.machine(1).term());
+    let leader = lab.leader().unwrap();
+    let term = lab.machine(1).term();
     lab.tick(200);
     assert_eq!((lab.leader(), lab.machine(1).term()), (Some(leader), term));
     assert_eq!(lab.create(leader, "web"), Err(ProposeError::DiskFull));

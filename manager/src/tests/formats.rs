@@ -24,7 +24,8 @@ fn upgraded(followers: [u32; 2]) -> (Lab, u64) {
         entry_version: versions[0],
         ..first.manager.clone().unwrap()
     };
-    let (node, key_digest) = (first.id.clone(), [0; 32]);
+    let node = first.id.clone();
+    let key_digest = [0; 32];
     lab.write(
         leader,
         Request::Announce {

@@ -271,7 +271,8 @@ impl Lab {
     /// Records a member's supported entry version.
     pub(super) fn announce(&mut self, at: u64, member: u64, entry_version: u32) {
         let node = Box::new(manager(&mut self.ids, member, entry_version));
-        let (hostname, address) = (String::new(), String::new());
+        let hostname = String::new();
+        let address = String::new();
         let joining = Request::AddNode {
             node,
             hostname,
@@ -432,7 +433,8 @@ impl Lab {
     }
 
     fn deliver(&mut self, message: Message) {
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         if self.paused.contains(&to) {
             self.late.push(message);
             return;

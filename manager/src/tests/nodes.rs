@@ -33,7 +33,8 @@ impl Nodes {
         let nodes = nodes.into_iter().map(|node| node.id.clone());
         let nodes = Self(members.into_iter().zip(nodes).collect());
         for (member, node) in &nodes.0 {
-            let (node, description) = (node.clone(), Box::default());
+            let node = node.clone();
+            let description = Box::default();
             lab.input(*member, Input::SessionOpened { node, description });
         }
         nodes
@@ -106,7 +107,8 @@ fn with_leaders_node() -> (Lab, Nodes) {
             .is_some_and(|it| it.raft_id == 1)
     };
     nodes.0.sort_by_key(|(_, id)| !is_leader(id));
-    let (node, description) = (nodes.0[0].1.clone(), Box::default());
+    let node = nodes.0[0].1.clone();
+    let description = Box::default();
     nodes.0[0].0 = 1;
     lab.input(1, Input::SessionOpened { node, description });
     nodes.run_heartbeats(&mut lab, &[0, 1, 2, 3, 4], 4);

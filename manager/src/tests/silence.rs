@@ -81,7 +81,8 @@ fn follower_probes_only_its_silent_leader() {
 fn a_long_heartbeat_period_lengthens_the_election_timeout() {
     let mut lab = Lab::with_voters(3);
     let cluster = lab.machine(1).view().cluster().unwrap().clone();
-    let (version, mut spec) = (cluster.meta.version, cluster.spec.clone());
+    let version = cluster.meta.version;
+    let mut spec = cluster.spec.clone();
     spec.heartbeat_period *= 5;
     lab.write(1, shoal_core::request::Request::UpdateCluster { version, spec })
         .unwrap();

@@ -74,7 +74,8 @@ impl MemberLink {
     }
 
     async fn serve(&self, lane: Lane) {
-        let (member, addresses) = (self.mailbox.member, &self.transport.addresses);
+        let member = self.mailbox.member;
+        let addresses = &self.transport.addresses;
         loop {
             let is_unused = timeout(STANDBY_DELAY, self.wait_non_empty(lane)).await.is_err();
             if is_unused && !addresses.all().contains_key(&member) {
@@ -160,7 +161,8 @@ impl MemberLink {
         &self,
         queue: fn(&Mailbox) -> &Queue<Message>,
     ) -> impl Stream<Item = shoal_api::v1::RaftEnvelope> + Send + 'static {
-        let (mailbox, cluster) = (Arc::clone(&self.mailbox), self.transport.cluster.clone());
+        let mailbox = Arc::clone(&self.mailbox);
+        let cluster = self.transport.cluster.clone();
         stream::unfold((mailbox, cluster), move |(mailbox, cluster)| async move {
             let envelope = raft_envelope(&cluster, &queue(&mailbox).pop().await);
             Some((envelope, (mailbox, cluster)))

@@ -274,7 +274,8 @@ async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let until = until.map(|text| time::parse("until", text)).transpose()?;
     let inventory = Inventory::gather(&app).await?;
     let sizes = sizes(&app).await?;
-    let (mut removed, mut reclaimed) = (Vec::new(), 0);
+    let mut removed = Vec::new();
+    let mut reclaimed = 0;
     for standalone in &inventory.standalone {
         let view = inventory.standalone_view(standalone)?;
         let has_ended = matches!(view.phase, Phase::Created | Phase::Exited);

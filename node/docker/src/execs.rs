@@ -185,7 +185,8 @@ async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         return Err(ApiError::bad_request("No exec command specified"));
     }
     let id = options.id.clone();
-    let (container, command) = (resolved.id(), options.command.clone());
+    let container = resolved.id();
+    let command = options.command.clone();
     let exec = Exec {
         sequence: 0,
         container: resolved.id(),
@@ -282,7 +283,8 @@ fn already_started(
     if detach {
         return Err(ApiError::conflict(message));
     }
-    let (mut output, line) = (bytes::BytesMut::new(), format!("{message}\r\n"));
+    let mut output = bytes::BytesMut::new();
+    let line = format!("{message}\r\n");
     match tty {
         true => output.extend_from_slice(line.as_bytes()),
         false => frame(&mut output, v1::Stdio::Stdout, line.as_bytes()),

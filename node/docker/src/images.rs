@@ -114,7 +114,8 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut filters = request.filters(&["before", "dangling", "label", "reference", "since", "until"])?;
     let mut local = app.shoald.local();
     let listed = local.image_list(v1::ImageListRequest::default()).await?;
-    let (mut before, mut since) = (Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut since = Vec::new();
     for (bounds, key) in [(&mut before, "before"), (&mut since, "since")] {
         for reference in filters.values(key) {
             bounds.extend(

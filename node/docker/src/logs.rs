@@ -94,7 +94,8 @@ pub(crate) async fn byte_stream(
     (source, route): (Of, Route),
     (tty, details): (bool, Option<LogDetails>),
 ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, ApiError> {
-    let (stdout, stderr) = (request.flag("stdout"), request.flag("stderr"));
+    let stdout = request.flag("stdout");
+    let stderr = request.flag("stderr");
     if !stdout && !stderr {
         return Err(ApiError::bad_request(
             "Bad parameters: you must choose at least one stream",

@@ -201,7 +201,9 @@ async fn remove(app: App, request: Request, kind: PayloadKind) -> Result<HttpRes
         request_id: request_id(),
     };
     let plural = if summary.services.len() == 1 { "" } else { "s" };
-    let (kind, name, users) = (kind.name(), &payload.spec.name, summary.services.join(", "));
+    let kind = kind.name();
+    let name = &payload.spec.name;
+    let users = summary.services.join(", ");
     let obstacle = format!("{kind} '{name}' is in use by the following service{plural}: {users}");
     let result = app.shoald.payloads().remove_payload(rpc).await;
     result.map_err(|status| in_use_error(status, kind, payload.id.as_str(), &obstacle))?;

@@ -145,7 +145,8 @@ pub(crate) fn replay_response(
 impl PendingUpgrade {
     /// Returns the response and a future that yields the connection once the response is sent.
     pub(crate) fn split(self) -> (HttpResponse, impl Future<Output = Option<Connection>> + Send) {
-        let (connection, is_websocket) = (self.connection, self.is_websocket);
+        let connection = self.connection;
+        let is_websocket = self.is_websocket;
         let ready = async move {
             let upgraded = TokioIo::new(connection.await.ok()?);
             Some(match is_websocket {

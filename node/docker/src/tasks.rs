@@ -124,7 +124,8 @@ impl TaskSummary {
 
 pub(crate) async fn all(app: &App, rpc: v1::ListTasksRequest) -> Result<Vec<TaskSummary>, ApiError> {
     let mut batches = app.shoald.control().list_tasks(rpc).await?.into_inner();
-    let (mut tasks, mut revisions) = (Vec::new(), BTreeMap::new());
+    let mut tasks = Vec::new();
+    let mut revisions = BTreeMap::new();
     while let Some(batch) = batches.message().await? {
         for summary in batch.tasks {
             // Each revision is sent once, with its first task.
@@ -162,7 +163,8 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         ..v1::ListTasksRequest::default()
     };
     let networks = networks::all(&app).await?;
-    let (mut tasks, mut specs) = (Vec::new(), BTreeMap::new());
+    let mut tasks = Vec::new();
+    let mut specs = BTreeMap::new();
     for summary in all(&app, rpc)
         .await?
         .iter()
@@ -222,7 +224,8 @@ impl TaskFilter {
     }
 
     fn matches(&self, summary: &TaskSummary) -> bool {
-        let (task, filters) = (&summary.task, &self.filters);
+        let task = &summary.task;
+        let filters = &self.filters;
         let Some(service) = self.services.get(task.service.as_str()) else {
             return false;
         };

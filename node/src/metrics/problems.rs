@@ -7,15 +7,14 @@ use std::collections::BTreeSet;
 
 pub(super) async fn add(page: &mut Page, handle: &DriverHandle) {
     let view = handle.view();
-    let (mut running, mut desired) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut desired = Vec::new();
     for service in view
         .services()
         .filter(|it| it.spec.own.is_none() && !it.spec.mode.is_job())
     {
-        let (labels, counts) = (
-            vec![("service", service.spec.name.clone())],
-            explain::counts(&view, service),
-        );
+        let labels = vec![("service", service.spec.name.clone())];
+        let counts = explain::counts(&view, service);
         running.push((labels.clone(), f64::from(counts.0)));
         desired.push((
             labels,

@@ -53,7 +53,8 @@ impl Roles {
 }
 
 async fn keep_current(path: PathBuf, managers: Managers, events: NodeEvents, stop: CancellationToken) {
-    let (mut changes, mut reports) = (events.watch_stored_changes(), events.watch_stored_reports());
+    let mut changes = events.watch_stored_changes();
+    let mut reports = events.watch_stored_reports();
     // The first session may have opened before the subscription.
     changes.mark_changed();
     let mut written = std::fs::read(&path).unwrap_or_default();
@@ -80,7 +81,8 @@ async fn keep_current(path: PathBuf, managers: Managers, events: NodeEvents, sto
             Err(ExportError::Unavailable(_)) => written.clone(),
         };
         if bytes != written {
-            let (path, content) = (path.clone(), bytes.clone());
+            let path = path.clone();
+            let content = bytes.clone();
             match tokio::task::spawn_blocking(move || write_file(&path, &content)).await {
                 Ok(Ok(())) => written = bytes,
                 Ok(Err(error)) => {

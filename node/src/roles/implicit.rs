@@ -161,7 +161,8 @@ pub(super) fn can_convert(view: &StoreView, spec: &InitSpec) -> bool {
     let Some(current) = view.cluster().map(|cluster| &cluster.spec) else {
         return false;
     };
-    let (pools, requested) = (&current.pools, &spec.pools);
+    let pools = &current.pools;
+    let requested = &spec.pools;
     (requested.v4.is_empty() || requested.v4 == pools.v4)
         && requested
             .v4_subnet_length

@@ -218,7 +218,8 @@ impl Roles {
             // locked and the user must enter the unlock key.
             self.route.send_replace(ManagerRoute::Locked);
         }
-        let (raft_dir, credentials) = (self.config.state("raft"), identity.credentials.clone());
+        let raft_dir = self.config.state("raft");
+        let credentials = identity.credentials.clone();
         let recovering = tokio::task::spawn_blocking(move || recover(&raft_dir, &credentials));
         let recovered = match recovering.await {
             Ok(recovered) => recovered,

@@ -293,7 +293,8 @@ impl ManagerHost {
 
     /// Creates the directory of a manager that joins an existing cluster.
     pub(super) async fn prepare(&self, identity: &Identity, cluster_key: Vec<u8>) -> Result<(), RolesError> {
-        let (dir, credentials) = (self.config.state("raft"), identity.credentials.clone());
+        let dir = self.config.state("raft");
+        let credentials = identity.credentials.clone();
         let cluster = identity.membership.cluster.clone();
         let preparing =
             tokio::task::spawn_blocking(move || prepare_joining(&dir, &cluster, &cluster_key, &credentials));

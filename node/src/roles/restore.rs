@@ -104,7 +104,8 @@ impl Roles {
         });
         let restored = staged.await?;
         crash::reached("restore.2-staged");
-        let (mut images, mut warnings) = (0, backup.warnings().to_vec());
+        let mut images = 0;
+        let mut warnings = backup.warnings().to_vec();
         for (image, path) in backup.images() {
             match self.load_image(image, &path).await? {
                 None => images += 1,

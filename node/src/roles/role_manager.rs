@@ -268,7 +268,8 @@ impl RoleManager {
     }
 
     fn record_interfaces(&mut self) -> bool {
-        let (membership, listen) = (&mut self.identity.membership, self.host.config.listen);
+        let membership = &mut self.identity.membership;
+        let listen = self.host.config.listen;
         record_source(membership)
             | Interfaces::list().is_ok_and(|host| record_interfaces(membership, listen, &host))
     }

@@ -66,7 +66,9 @@ impl Roles {
         let host = self.manager_host();
         let live = LiveCredentials::new(&identity.credentials)?;
         let location = Location::detect(&identity.membership, self.config.listen).await;
-        let (mut manager, mut tokens, mut listen) = (ManagerState::None, Default::default(), None);
+        let mut manager = ManagerState::None;
+        let mut tokens = Default::default();
+        let mut listen = None;
         if let Some(bound) = listener
             && host.is_prepared()
         {
@@ -91,7 +93,8 @@ impl Roles {
                 listen = Some(identity.membership.listen.unwrap_or(self.config.listen));
             }
         }
-        let (membership, role) = (&identity.membership, watch::Sender::new(identity.membership.role));
+        let membership = &identity.membership;
+        let role = watch::Sender::new(identity.membership.role);
         let started = async {
             let managers = Managers::new(addresses(membership, listen), &live, &membership.cluster)?;
             let worker = self.start_worker(membership, &location, role.subscribe(), managers.clone(), &live);
@@ -108,7 +111,8 @@ impl Roles {
             }
         };
         self.publish_worker(&worker, &managers);
-        let ((reconnect, reconnects), stop) = (mpsc::channel(1), CancellationToken::new());
+        let (reconnect, reconnects) = mpsc::channel(1);
+        let stop = CancellationToken::new();
         let role_manager = RoleManager {
             location,
             reported: worker.identity(),

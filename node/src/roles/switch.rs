@@ -100,7 +100,8 @@ impl Roles {
         let staging = self.config.state(STAGING_DIR);
         // The identity goes last, because it marks the switch as pending.
         for name in ["raft.founding", "node"] {
-            let (from, to) = (staging.join(name), self.config.state(name));
+            let from = staging.join(name);
+            let to = self.config.state(name);
             if from.exists() {
                 remove_dir_if_exists(&to)?;
                 fs::rename(from, to)?;

@@ -201,7 +201,8 @@ fn extends(ranges: &[Range], earlier: &[Range]) -> bool {
 /// Returns the triples of `newuidmap`. The user becomes root, and the ranges follow from ID 1. Their order must not change
 /// between starts, because the owners on the disk depend on it.
 fn map_arguments(own: u32, ranges: &[Range]) -> Vec<u64> {
-    let (mut arguments, mut next) = (vec![0, own.into(), 1], 1);
+    let mut arguments = vec![0, own.into(), 1];
+    let mut next = 1;
     for range in ranges {
         arguments.extend([next, range.first.into(), range.count.into()]);
         next += u64::from(range.count);

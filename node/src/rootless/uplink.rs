@@ -68,7 +68,8 @@ impl Uplink {
 ///
 /// Debian 13's AppArmor profile lets pasta open the first only below `/run/user`, and Debian 12's pasta cannot use the second.
 pub(super) fn network_paths(files: &Files) -> Vec<PathBuf> {
-    let (pinned, (found, path)) = (files.network(), std::sync::mpsc::channel());
+    let pinned = files.network();
+    let (found, path) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         Namespace::open(&pinned)?.enter(|| {
             let thread = rustix::thread::gettid().as_raw_nonzero();

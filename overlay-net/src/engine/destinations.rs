@@ -129,7 +129,8 @@ mod tests {
 
     /// Returns a host that routes all packets to a router, and that router's destinations.
     fn host_and_router() -> (Namespace, Destinations) {
-        let (host, router) = (Namespace::unnamed().unwrap(), Namespace::unnamed().unwrap());
+        let host = Namespace::unnamed().unwrap();
+        let router = Namespace::unnamed().unwrap();
         let send = |namespace: &Namespace, requests: &[Request<()>]| {
             let descriptor = |(): &()| host.as_fd().as_raw_fd();
             let sent = namespace.enter(|| RouteSocket::open().unwrap().send(requests, descriptor));
@@ -147,7 +148,8 @@ mod tests {
             mtu: 1500,
         };
         send(&router, &[veth, Request::Up(LINK)]);
-        let (link, gateway) = (LINK, address(254));
+        let link = LINK;
+        let gateway = address(254);
         let requests = [
             Request::Up(link),
             Request::AddAddress(LinkAddress {

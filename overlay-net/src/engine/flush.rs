@@ -62,7 +62,8 @@ enum FlushError {
 
 impl ConntrackFlusher {
     pub(super) fn start(kernel: &Kernel) -> Result<Self, KernelError> {
-        let (host, router) = (&kernel.host.namespace, &kernel.router.namespace);
+        let host = &kernel.host.namespace;
+        let router = &kernel.router.namespace;
         let destinations = Arc::new(Mutex::new(router.enter(|| Destinations::record(&kernel.tag))?));
         let opened = |namespace: &Namespace| -> Result<Conntrack, FlushError> {
             Ok(namespace.enter(Conntrack::open)??)

@@ -208,7 +208,8 @@ impl Kernel {
         let (Some(device), Some(link)) = (&mut self.device, link) else {
             return Err(ChangeError::Ended);
         };
-        let (changed, kind) = (device.change(changes), device.kind());
+        let changed = device.change(changes);
+        let kind = device.kind();
         // If the link was deleted during the change, `wireguard-control` has created a new one. Remove it,
         // because its UDP socket is in the router's namespace instead of the host's.
         if kind == Kind::Kernel

@@ -115,10 +115,8 @@ impl Engine {
     pub(super) fn rotate_own_key(&mut self, now: Instant) {
         self.record_key_use();
         let others = &self.desired.tables.others;
-        let (alone, announced) = (
-            others.mesh().is_none(),
-            others.mesh.and_then(|mesh| mesh.next_key),
-        );
+        let alone = others.mesh().is_none();
+        let announced = others.mesh.and_then(|mesh| mesh.next_key);
         let Some(device) = &mut self.kernel.device else {
             return;
         };
@@ -199,7 +197,8 @@ mod tests {
 
     #[test]
     fn switches_to_next_key_after_handshake() {
-        let (mut keys, now) = (KeyRotation::default(), Instant::now());
+        let mut keys = KeyRotation::default();
+        let now = Instant::now();
         let key = |tables: &Tables| tables.others.keys[&NODE].0[0];
         for (old, next) in [(1, 2), (2, 3)] {
             let current = keys.update(tables(old, Some(next)), now);

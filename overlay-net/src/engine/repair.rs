@@ -24,7 +24,8 @@ const BACKOFF_WINDOW: Duration = Duration::from_secs(10);
 impl Engine {
     /// Reads kernel notifications and schedules a repair if they report external changes.
     pub(super) fn handle_notifications(&mut self, now: Instant) {
-        let (tag, selection) = (&self.kernel.tag, &mut self.pending);
+        let tag = &self.kernel.tag;
+        let selection = &mut self.pending;
         if let Err(error) = self.watch.drain(tag, &self.desired, &self.observed, selection) {
             tracing::warn!(%error, "cannot read kernel notifications; reading the full state");
             self.pending.all = true;

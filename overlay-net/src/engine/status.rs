@@ -183,7 +183,9 @@ fn family_name(chain: &ForeignChain) -> &'static str {
 
 /// Describes a firewall chain that keeps visitors away from the proxy.
 fn closed_ports_problem(chain: &ForeignChain, ports: &BTreeSet<u16>) -> Problem {
-    let (family, table, name) = (family_name(chain), &chain.table, &chain.chain);
+    let family = family_name(chain);
+    let table = &chain.table;
+    let name = &chain.chain;
     let ports = Vec::from_iter(ports.iter().map(ToString::to_string));
     let commands = ports.iter().map(|port| match table.as_str() {
         plan::FIREWALLD => format!("firewall-cmd --permanent --add-port={port}/tcp && firewall-cmd --reload"),
@@ -206,7 +208,9 @@ fn closed_ports_problem(chain: &ForeignChain, ports: &BTreeSet<u16>) -> Problem 
 
 /// Describes a firewall chain that blocks forwarding and that Shoal must not modify.
 fn firewall_problem(chain: &ForeignChain, link: &str) -> Problem {
-    let (family, table, name) = (family_name(chain), &chain.table, &chain.chain);
+    let family = family_name(chain);
+    let table = &chain.table;
+    let name = &chain.chain;
     let description = format!(
         "the firewall chain {name} of the table {family} {table} drops forwarded packets, including \
          container traffic"
@@ -387,7 +391,8 @@ fn overlap_problem(by: &str, network: &NetworkId, routes: &[Prefix]) -> Problem 
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    let (first, plural) = (first.join(", "), if routes.len() == 1 { "" } else { "s" });
+    let first = first.join(", ");
+    let plural = if routes.len() == 1 { "" } else { "s" };
     Problem::new(
         &format!(
             "the host's route{plural} to {first}{more} by {by} and the network {network} overlap: on \

@@ -151,10 +151,8 @@ fn arp_request(mac: [u8; 6], sender: [u8; 4], target: [u8; 4]) -> Vec<u8> {
 
 /// Completes a message's checksum, and puts it into a frame for a multicast group.
 fn icmpv6(mac: [u8; 6], source: Ipv6Addr, group: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
-    let (length, addresses) = (
-        u8::try_from(message.len()).unwrap_or_default(),
-        [source.octets(), group.octets()].concat(),
-    );
+    let length = u8::try_from(message.len()).unwrap_or_default();
+    let addresses = [source.octets(), group.octets()].concat();
     let summed = [&addresses[..], &[0, length, 0, ICMPV6], &message].concat();
     let sum = summed.as_chunks().0.iter().fold(0_u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));

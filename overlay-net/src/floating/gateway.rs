@@ -79,7 +79,8 @@ fn echoes(gateway: IpAddr, link: u32) -> io::Result<bool> {
     set_socket_timeout(&socket, Timeout::Recv, Some(ECHO_WAIT))?;
     for _ in 0..ECHOES {
         send(&socket, &request, SendFlags::empty())?;
-        let (start, mut packet) = (Instant::now(), [0; 64]);
+        let start = Instant::now();
+        let mut packet = [0; 64];
         while start.elapsed() < ECHO_WAIT && recv(&socket, &mut packet, RecvFlags::empty()).is_ok() {
             // Only an IPv4 socket delivers the IP header.
             let is_reply = match gateway {

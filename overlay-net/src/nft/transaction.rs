@@ -76,7 +76,8 @@ impl NftSocket {
         table: &TableName,
         contents: &[Operation],
     ) -> Result<(), NetlinkError> {
-        let (mut batch, mut sets) = (Batch::new(), 0);
+        let mut batch = Batch::new();
+        let mut sets = 0;
         wrap_transaction(&mut batch, |batch| {
             write_owned_table(batch, &wire::header(table.family.number(), 0), &table.name);
             for operation in contents {

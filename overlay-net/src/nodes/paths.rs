@@ -405,7 +405,8 @@ mod tests {
 
     #[test]
     fn an_unreachable_node_is_probed_again_soon_and_then_rarely() {
-        let (mut paths, start) = (Paths::default(), Instant::now());
+        let mut paths = Paths::default();
+        let start = Instant::now();
         let node = IpAddr::from(Ipv4Addr::new(192, 0, 2, 1));
         paths.set_nodes(&BTreeSet::from([node]), &BTreeSet::new(), start);
         let lose_rounds = |paths: &mut Paths, count: usize| {
@@ -437,8 +438,11 @@ mod tests {
     }
 
     fn check_lossy_path(first_fitting_step: u8, reduction: Option<u32>) {
-        let (node, start) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
-        let (mut paths, mut random, mut found) = (Paths::default(), 1_u32, None);
+        let node = IpAddr::from([10, 0, 0, 1]);
+        let start = Instant::now();
+        let mut paths = Paths::default();
+        let mut random = 1_u32;
+        let mut found = None;
         let mut arrives = || {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             random > u32::MAX / 4
@@ -465,7 +469,8 @@ mod tests {
 
     #[test]
     fn checks_on_busy_hosts_do_not_make_a_path_slow() {
-        let (node, start) = (IpAddr::from([10, 0, 0, 1]), Instant::now());
+        let node = IpAddr::from([10, 0, 0, 1]);
+        let start = Instant::now();
         let mut paths = Paths::default();
         paths.set_nodes(&[node].into(), &BTreeSet::new(), start);
         probed_until(&mut paths, start + Duration::from_secs(60));
@@ -502,7 +507,8 @@ mod tests {
     #[test]
     fn only_an_on_demand_check_probes_a_large_cluster_at_once() {
         let nodes: BTreeSet<IpAddr> = (1..=3_000).map(|bits| Ipv4Addr::from_bits(bits).into()).collect();
-        let (mut paths, start) = (Paths::default(), Instant::now());
+        let mut paths = Paths::default();
+        let start = Instant::now();
         let rounds_at = |paths: &mut Paths, now| std::iter::from_fn(|| paths.begin_due_round(now)).count();
         paths.set_nodes(&nodes, &BTreeSet::new(), start);
         assert_eq!(rounds_at(&mut paths, start), ROUND_BURST as usize);
@@ -517,7 +523,8 @@ mod tests {
         const SECONDS: u64 = 10_000;
         for count in [1, 5, 40, 3_000] {
             let nodes: BTreeSet<IpAddr> = (1..=count).map(|bits| Ipv4Addr::from_bits(bits).into()).collect();
-            let (mut paths, start) = (Paths::default(), Instant::now());
+            let mut paths = Paths::default();
+            let start = Instant::now();
             paths.set_nodes(&nodes, &BTreeSet::new(), start);
             let measured = start + Duration::from_secs(2) + ROUND_INTERVAL * 3 * count;
             assert_eq!(probed_until(&mut paths, measured).len(), 3 * nodes.len());

@@ -425,7 +425,9 @@ impl NodeProtocol {
 
     /// Reports the findings that have changed. Unless `all` is set, only paths with recent events count.
     fn report_findings(&mut self, all: bool, now: Instant, outputs: &mut Vec<Output>) {
-        let (mut unreachable, mut mtu_reductions, mut degraded) = (false, false, false);
+        let mut unreachable = false;
+        let mut mtu_reductions = false;
+        let mut degraded = false;
         for (node, findings) in self.paths.take_findings(all, now) {
             unreachable |= replace(&mut self.unreachable, node, findings.unreachable);
             mtu_reductions |= replace(&mut self.mtu_reductions, node, findings.mtu_reduction);
@@ -449,7 +451,8 @@ fn record_timeout(path: &mut Path, about: &Condition, now: Instant) -> Option<Me
     let is_recent = |at: Instant| now.saturating_duration_since(at) < CONFIRM_TIMEOUT;
     if path.received_at.is_some_and(is_recent) {
         // The node is reachable. Its acknowledgement makes requests wait for it again.
-        let (number, step) = (path.number, None);
+        let number = path.number;
+        let step = None;
         return Some(Message::Test { number, step });
     }
     path.probe_at = now;

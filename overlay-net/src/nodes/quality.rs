@@ -112,7 +112,9 @@ impl PathQuality {
         if rounds().count() < MIN_ROUNDS {
             return None;
         }
-        let (mut sent, mut lost, mut lossy_rounds) = (0, 0, 0);
+        let mut sent = 0;
+        let mut lost = 0;
+        let mut lossy_rounds = 0;
         for round in rounds() {
             let counted = || round.acked.iter().skip_while(|acked| !**acked);
             let missing = counted().filter(|acked| !**acked).count();
@@ -136,7 +138,8 @@ mod tests {
     /// Returns the verdict after rounds with three probe sizes. Each round lists the acknowledged probes and
     /// the round-trip time in milliseconds.
     fn defect_after(rounds: &[(&[Option<u8>], u64)]) -> Option<Defect> {
-        let (mut quality, mut now) = (PathQuality::default(), Instant::now());
+        let mut quality = PathQuality::default();
+        let mut now = Instant::now();
         for (number, (answers, rtt)) in (0..).zip(rounds) {
             quality.begin(number, 3, now);
             for step in *answers {

@@ -58,7 +58,8 @@ fn reachable_rules<'a>(first: &'a ForeignChain, all: &'a [ForeignChain]) -> Vec<
     // Older versions of firewalld reach their zones through a map.
     let zones = table().filter(|chain| chain.table == FIREWALLD && chain.chain.starts_with("filter_IN_"));
     let mut pending = Vec::from_iter(zones.chain([first]));
-    let (mut seen, mut rules) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut rules = Vec::new();
     while let Some(chain) = pending.pop() {
         if !seen.insert(&chain.chain) {
             continue;

@@ -430,7 +430,8 @@ fn port_keys(family: Family, desired: &Desired, scope: &Scope, all_keys: bool) -
         let Some(vip) = published.vip.iter().find(ours) else {
             continue;
         };
-        let (key, scoped) = (port_key(vip, port), (vip, port.protocol, port.port));
+        let key = port_key(vip, port);
+        let scoped = (vip, port.protocol, port.port);
         if all_keys || scope.port_keys.contains(&scoped) {
             let backends = published.backends.iter().filter(reachable);
             keys.wanted

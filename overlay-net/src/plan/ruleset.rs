@@ -212,7 +212,8 @@ pub(super) fn update_members(
     phases: &mut Phases,
 ) -> Vec<Key> {
     let found = current.sets.get(set);
-    let (mut added, mut removed) = (Vec::new(), Vec::new());
+    let mut added = Vec::new();
+    let mut removed = Vec::new();
     for (key, is_wanted) in members {
         match (
             found.is_some_and(|found| found.elements.contains_key(&key)),

@@ -57,7 +57,8 @@ impl Scope {
     /// Returns the scope of the differences between two desired states.
     pub fn between(old: &Desired, new: &Desired) -> Self {
         let mut scope = Self::default();
-        let (before, after) = (&*old.tables, &*new.tables);
+        let before = &*old.tables;
+        let after = &*new.tables;
         scope.rules =
             before.node != after.node || changed(&before.networks, &after.networks, same).next().is_some();
         scope.add_group_changes(before, after);
@@ -142,7 +143,8 @@ impl Scope {
 
     /// Adds the endpoints whose routes change with their network or with the MTU between nodes.
     fn add_route_changes(&mut self, old: &Desired, new: &Desired) {
-        let (before, after) = (&*old.tables, &*new.tables);
+        let before = &*old.tables;
+        let after = &*new.tables;
         let all = before.others.tunnel() != after.others.tunnel()
             || before.others.path_mtus != after.others.path_mtus
             || before.node.mtu != after.node.mtu;
@@ -164,7 +166,8 @@ impl Scope {
     }
 
     fn add_node_changes(&mut self, old: &Desired, new: &Desired) {
-        let (before, after) = (&old.tables.others, &new.tables.others);
+        let before = &old.tables.others;
+        let after = &new.tables.others;
         self.nodes = !before.has_same_nodes(after);
         self.rules |= self.nodes;
         self.locations.extend(after.nodes.changes_since(&before.nodes));

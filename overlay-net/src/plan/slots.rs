@@ -238,7 +238,9 @@ impl<'a> BalancerChange<'a> {
     /// the last slots fill the gaps.
     fn edit_key(&mut self, key: Word, edits: &BTreeMap<Word, bool>) {
         let before = self.current_count(key);
-        let (mut count, mut gaps, mut unplaced) = (before, BTreeSet::new(), Vec::new());
+        let mut count = before;
+        let mut gaps = BTreeSet::new();
+        let mut unplaced = Vec::new();
         for (backend, is_wanted) in edits {
             match (
                 self.slot_of(key, *backend).filter(|slot| *slot < before),
@@ -268,7 +270,8 @@ impl<'a> BalancerChange<'a> {
     }
 
     fn write_slot(&mut self, key: Word, number: u32, backend: Word) {
-        let (slot, data) = (Balancer::slot(key, number), Data::Word(backend));
+        let slot = Balancer::slot(key, number);
+        let data = Data::Word(backend);
         match self.slots.get(&slot) {
             Some(current) if *current == data => return,
             Some(_) => self.rewritten.push(slot),

@@ -138,7 +138,8 @@ fn parent(
         parent: base,
         id,
     };
-    let (alias, v6) = (vlan_alias(tag), false);
+    let alias = vlan_alias(tag);
+    let v6 = false;
     requests.extend([
         Request::AddVlan(link),
         Request::Mark {

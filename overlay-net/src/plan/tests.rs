@@ -372,7 +372,9 @@ fn allowed_ip_moves_in_one_step_and_is_withdrawn_last() {
         });
         (peers.flatten().collect::<Vec<_>>(), changes)
     };
-    let (third, fourth, nowhere) = (mesh_state(Some(3)), mesh_state(Some(4)), mesh_state(None));
+    let third = mesh_state(Some(3));
+    let fourth = mesh_state(Some(4));
+    let nowhere = mesh_state(None);
     let moves = PeerChange::Allow(PublicKey([4; 32]), address);
     assert_eq!(step(&third, &fourth).0, [moves]);
     let (gone, changes) = step(&fourth, &nowhere);

@@ -97,7 +97,8 @@ pub(super) fn plan(
 fn common_rules(desired: &Desired, observed: &Observed) -> BTreeSet<MarkRule> {
     let mut rules = super::mesh::rules(desired, observed);
     if desired.tables.others.tunnel().is_some() {
-        let (families, mark) = (observed.families(Side::Router).iter(), MarkRule::UNMARKED);
+        let families = observed.families(Side::Router).iter();
+        let mark = MarkRule::UNMARKED;
         rules.extend(families.map(|&family| MarkRule { family, mark }));
     }
     rules
@@ -455,7 +456,8 @@ impl Layer<'_> {
         // A node of the other address family is unreachable.
         let reachable = |node: &IpAddr| node.is_ipv4() == tunnel.address.is_ipv4();
         for node in others.nodes.keys().copied().filter(reachable) {
-            let (mac, mark) = (mac(node), mark(node));
+            let mac = mac(node);
+            let mark = mark(node);
             entries.forwardings.insert(FdbEntry { link, mac, node });
             for family in observed.families(Side::Router).iter().copied() {
                 let address = next_hop(node, family);

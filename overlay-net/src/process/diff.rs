@@ -52,7 +52,8 @@ impl ProcessState {
             parts.add(&subnets).pools = Some(subnets.clone());
         }
         if fresh || !Arc::ptr_eq(&before.names, &self.names) {
-            let (before, now) = (&before.names, &self.names);
+            let before = &before.names;
+            let now = &self.names;
             for (id, [_, network]) in changed(&before.networks, &now.networks, same) {
                 let change = (id.clone(), network.map(|network| network.internal));
                 parts.add(&change).networks.push(change);

@@ -244,7 +244,8 @@ fn reply(message: &Message, code: ResponseCode, answers: Vec<Record>, transport:
 fn truncated(mut reply: Message, max_len: usize) -> Outcome {
     reply.metadata.truncation = true;
     let all = std::mem::take(&mut reply.answers);
-    let (mut fits, mut too_many) = (0, all.len());
+    let mut fits = 0;
+    let mut too_many = all.len();
     while too_many - fits > 1 {
         let count = usize::midpoint(fits, too_many);
         reply.answers = all[..count].to_vec();

@@ -312,7 +312,8 @@ async fn serve_connection(shared: Rc<Shared>, state: Rc<ClientState>, stream: Tc
                         servers,
                         permit,
                     };
-                    let (shared, writer) = (Rc::clone(&shared), Rc::clone(&writer));
+                    let shared = Rc::clone(&shared);
+                    let writer = Rc::clone(&writer);
                     forwarded.spawn_local(async move {
                         write(&writer, request.answer(&shared, Transport::Tcp).await).await
                     });

@@ -89,7 +89,9 @@ impl Forwarder {
         let answer = loop {
             match race.next(Instant::now()) {
                 Step::Ask(index) => {
-                    let (forwarder, server, query) = (Rc::clone(self), servers[index], query.to_vec());
+                    let forwarder = Rc::clone(self);
+                    let server = servers[index];
+                    let query = query.to_vec();
                     attempts.spawn_local(async move {
                         (index, forwarder.attempt(server, &query, transport).await)
                     });

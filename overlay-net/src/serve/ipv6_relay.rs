@@ -84,7 +84,8 @@ impl Relays {
     pub(super) fn refresh(&mut self, endpoints: &BTreeMap<EndpointId, Endpoint>, ports: &Ports) {
         (self.due, self.refreshed_at) = (None, Some(Instant::now()));
         for (id, endpoint) in endpoints {
-            let (container, mut targets) = (endpoint.client(), Targets::new());
+            let container = endpoint.client();
+            let mut targets = Targets::new();
             for (protocol, backend) in container.addresses.iter().flat_map(|it| ports.backends_at(*it)) {
                 targets
                     .entry((protocol, backend.port()))
@@ -120,7 +121,9 @@ impl Relays {
 
 impl Watcher {
     async fn run(mut self) {
-        let (mut pause, mut stop, mut has_warned) = (MIN_PAUSE, self.limits.stop.clone(), false);
+        let mut pause = MIN_PAUSE;
+        let mut stop = self.limits.stop.clone();
+        let mut has_warned = false;
         loop {
             match self.reconcile().await {
                 Ok(true) => break,
@@ -177,7 +180,8 @@ impl Watcher {
         &self,
         call: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (path, id) = (self.container.namespace.clone(), self.container.id);
+        let path = self.container.namespace.clone();
+        let id = self.container.id;
         let _turn = self.turn.lock().await;
         tokio::task::spawn_blocking(move || {
             let namespace = Namespace::open(&path).ok().filter(|it| it.id() == id);
@@ -196,7 +200,8 @@ fn find_gaps(targets: &Targets) -> io::Result<(BTreeSet<Gap>, bool)> {
     for protocol in BTreeSet::from_iter(targets.keys().map(|(protocol, _)| *protocol)) {
         listeners.extend(sockets::listeners(protocol)?.into_iter().map(|it| (protocol, it)));
     }
-    let (mut gaps, mut is_complete) = (BTreeSet::new(), true);
+    let mut gaps = BTreeSet::new();
+    let mut is_complete = true;
     for (&(protocol, port), addresses) in targets {
         let listens = |address: IpAddr| {
             let wildcard = super::bind::wildcard_for((address, port).into()).ip();
@@ -224,7 +229,8 @@ fn local_port(sockets: &[OwnedFd]) -> io::Result<u16> {
 }
 
 fn redirect(gap: &Gap, port: u16) -> Rule {
-    let (first, after_address) = (Register(0), Register(4));
+    let first = Register(0);
+    let after_address = Register(4);
     let steps = vec![
         Expression::meta(Meta::Protocol, first),
         Expression::compare(first, Compare::Equal, &[gap.protocol.number()]),

@@ -211,7 +211,8 @@ fn rewrite_response(transport: (Protocol, u32), port: u16) -> Vec<Expression> {
 
 /// Applies DNAT to a query for port 53.
 fn translate_query(protocol: Protocol, port: u16) -> Vec<Expression> {
-    let (address, new_port) = (Register(0), Register(1));
+    let address = Register(0);
+    let new_port = Register(1);
     vec![
         Expression::meta(Meta::Protocol, address),
         Expression::compare(address, Compare::Equal, &[protocol.number()]),

@@ -64,7 +64,8 @@ impl UdpListener {
     }
 
     pub(super) async fn send(&self, datagram: &[u8], client: Client) -> io::Result<()> {
-        let (parts, to) = ([IoSlice::new(datagram)], SockaddrStorage::from(client.address));
+        let parts = [IoSlice::new(datagram)];
+        let to = SockaddrStorage::from(client.address);
         let send_with = |control: &[ControlMessage<'_>]| {
             sendmsg(self.0.as_raw_fd(), &parts, control, MsgFlags::empty(), Some(&to))
         };

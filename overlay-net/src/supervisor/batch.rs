@@ -42,7 +42,8 @@ impl CommandBatch {
             .tables
             .get_or_insert_with(|| (Arc::clone(&tables), Vec::new()));
         if tables.revision < newest.revision {
-            let (given, applied) = (tables.revision, newest.revision);
+            let given = tables.revision;
+            let applied = newest.revision;
             return drop(reply.send(Err(ApplyError::Stale { given, applied })));
         }
         *newest = tables;

@@ -142,11 +142,9 @@ mod tests {
 
     #[test]
     fn drains_all_but_the_last_backend() {
-        let (mut leaving, now, received) = (
-            LeavingBackends::default(),
-            Instant::now(),
-            tables(&[1, 2, 3], &[]),
-        );
+        let mut leaving = LeavingBackends::default();
+        let now = Instant::now();
+        let received = tables(&[1, 2, 3], &[]);
         assert!(leaving.add(&[address(3)], &received, now));
         assert!(!leaving.add(&[address(3), address(9)], &received, now));
         assert_same(&leaving.apply_to(&received, now), &tables(&[1, 2], &[3]));
@@ -158,7 +156,9 @@ mod tests {
 
     #[test]
     fn backend_can_return() {
-        let (mut leaving, now, received) = (LeavingBackends::default(), Instant::now(), tables(&[1, 2], &[]));
+        let mut leaving = LeavingBackends::default();
+        let now = Instant::now();
+        let received = tables(&[1, 2], &[]);
         leaving.add(&[address(2)], &received, now);
         leaving.apply_to(&tables(&[1], &[2]), now);
         assert_same(&leaving.apply_to(&received, now), &received);

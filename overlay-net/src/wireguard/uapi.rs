@@ -141,7 +141,8 @@ mod tests {
             },
         };
         let text = request(Some((&key, 51877)), &[peer(false), peer(true)]);
-        let (own, other) = ("07".repeat(32), "ab".repeat(32));
+        let own = "07".repeat(32);
+        let other = "ab".repeat(32);
         let expect = format!(
             "set=1\nprivate_key={own}\nlisten_port=51877\npublic_key={other}\nendpoint=[2001:db8::3]:51877\n\
              allowed_ip=10.0.0.2/32\nallowed_ip=fd00::2/128\npublic_key={other}\nremove=true\n\n"

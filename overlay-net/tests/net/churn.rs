@@ -103,10 +103,8 @@ fn clients_are_disconnected_whenever_they_connected() {
 #[test]
 fn udp_flow_follows_a_published_port_to_its_new_vip() {
     with_host(|mut world| async move {
-        let (old, new) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let old = world.container(11, &["blue"]).await;
+        let new = world.container(12, &["blue"]).await;
         old.serve(80, "old");
         new.serve(80, "new");
         // The first scan makes the older destinations known.

@@ -146,7 +146,8 @@ impl Resolver {
         rustix::net::sockopt::set_socket_recv_buffer_size_force(&udp, 4 << 20).unwrap();
         rustix::net::listen(&tcp, 1024).unwrap();
         tokio::task::spawn_local(async move {
-            let (mut replies, mut query) = (std::collections::BTreeMap::new(), [0; 512]);
+            let mut replies = std::collections::BTreeMap::new();
+            let mut query = [0; 512];
             while replies.len() < count {
                 let (length, from) = udp.recv_from(&mut query).await.unwrap();
                 replies.insert(from, reply(&query[..length], answer, false));

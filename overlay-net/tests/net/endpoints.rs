@@ -15,15 +15,11 @@ fn ip(text: &str) -> IpAddr {
 #[test]
 fn networks_are_isolated() {
     with_host(|world| async move {
-        let (one, two) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let one = world.container(11, &["blue"]).await;
+        let two = world.container(12, &["blue"]).await;
         let other = world.container(13, &["red"]).await;
-        let (apart, together) = (
-            world.container(14, &["ingress"]).await,
-            world.container(15, &["ingress"]).await,
-        );
+        let apart = world.container(14, &["ingress"]).await;
+        let together = world.container(15, &["ingress"]).await;
         for container in [&one, &two, &other, &apart, &together] {
             container.serve(80, "here");
         }
@@ -55,10 +51,8 @@ fn networks_are_isolated() {
 fn container_in_two_networks_reaches_both() {
     with_host(|world| async move {
         let both = world.container(11, &["blue", "red"]).await;
-        let (blue, red) = (
-            world.container(12, &["blue"]).await,
-            world.container(13, &["red"]).await,
-        );
+        let blue = world.container(12, &["blue"]).await;
+        let red = world.container(13, &["red"]).await;
         blue.serve(80, "blue");
         red.serve(80, "red");
         both.serve(80, "both");
@@ -88,10 +82,8 @@ fn container_in_two_networks_reaches_both() {
 #[test]
 fn host_reaches_containers_and_containers_have_egress() {
     with_host(|world| async move {
-        let (open, closed) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["inner"]).await,
-        );
+        let open = world.container(11, &["blue"]).await;
+        let closed = world.container(12, &["inner"]).await;
         serve(&world.outside, 80, "outside");
         serve(&world.host, 80, "host");
         open.serve(80, "open");
@@ -170,10 +162,8 @@ fn outside_cannot_route_to_containers() {
 #[test]
 fn drops_spoofed_source_addresses() {
     with_host(|world| async move {
-        let (good, bad) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let good = world.container(11, &["blue"]).await;
+        let bad = world.container(12, &["blue"]).await;
         let server = world.container(13, &["blue"]).await;
         for (stolen, own, to) in [
             (good.v4(), bad.v4(), server.v4()),
@@ -372,7 +362,8 @@ fn abandoned_requests_do_not_block_others() {
     with_host(|world| async move {
         let whole = world.container(11, &["blue"]).await;
         whole.serve(80, "whole");
-        let (left, next) = (world.unattached(12, &["blue"]), world.unattached(13, &["blue"]));
+        let left = world.unattached(12, &["blue"]);
+        let next = world.unattached(13, &["blue"]);
         let links = || {
             let links = left.namespace.enter(|| RouteSocket::open().unwrap().links());
             links.unwrap().unwrap().len()

@@ -61,7 +61,8 @@ fn node_address_gives_no_access_to_encrypted_network() {
         let plain = cluster.container(1, 12, &["blue"]).await;
         server.serve(80, "server");
         wait_reachable(&client.namespace, server.v4()).await;
-        let (inbox, plain_inbox) = (udp(&server.namespace, 90), udp(&plain.namespace, 90));
+        let inbox = udp(&server.namespace, 90);
+        let plain_inbox = udp(&plain.namespace, 90);
         let sender = as_first_node(&cluster);
         for (from, to) in client.addresses.iter().zip([&server, &plain]) {
             let packet = vxlan_packet(&cluster, from.v4.unwrap().into(), to);
@@ -86,7 +87,8 @@ fn a_node_cannot_send_as_another_nodes_container() {
         let other = cluster.container(2, 12, &["sealed"]).await;
         server.serve(80, "server");
         wait_reachable(&own.namespace, server.v4()).await;
-        let (inbox, router) = (udp(&server.namespace, 90), cluster.nodes[0].router());
+        let inbox = udp(&server.namespace, 90);
+        let router = cluster.nodes[0].router();
         let outside_client = "192.0.2.9".parse().unwrap();
         for (link, allowed) in [("nodes-wg", own.v4()), ("nodes-inner", outside_client)] {
             for (source, text) in [(other.v4(), "forged"), (allowed, "genuine")] {
@@ -109,7 +111,8 @@ fn replayed_handshakes_and_data_are_ignored() {
         cluster.enable_mesh().await;
         wait_reachable(&here.namespace, there.v4()).await;
         let mut frames: Vec<_> = capture.frames().collect();
-        let (sender, inbox) = (udp(&here.namespace, 0), udp(&there.namespace, 90));
+        let sender = udp(&here.namespace, 0);
+        let inbox = udp(&there.namespace, 90);
         sender.send_to(b"once", (there.v4(), 90)).unwrap();
         assert_eq!(next_text(&inbox), "once");
         frames.extend(capture.frames());

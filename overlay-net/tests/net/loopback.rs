@@ -54,10 +54,8 @@ fn serve_byte_count(namespace: &Namespace, port: u16) {
 #[test]
 fn published_ports_work_on_loopback() {
     with_host(|mut world| async move {
-        let (one, two) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["red"]).await,
-        );
+        let one = world.container(11, &["blue"]).await;
+        let two = world.container(12, &["red"]).await;
         one.serve(80, "one");
         two.serve(80, "two");
         for protocol in Protocol::PROXIED {
@@ -137,10 +135,8 @@ fn half_close_loses_no_data() {
 #[test]
 fn skips_dead_backend_and_resets_without_any() {
     with_host(|mut world| async move {
-        let (alive, dead) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let alive = world.container(11, &["blue"]).await;
+        let dead = world.container(12, &["blue"]).await;
         alive.serve(80, "alive");
         world
             .publish(key(Protocol::Tcp, 8080), Some(100), &[(&alive, 80), (&dead, 80)])
@@ -183,10 +179,8 @@ async fn exchange(socket: &tokio::net::UdpSocket) -> String {
 #[test]
 fn udp_flow_stays_with_draining_backend() {
     with_host(|mut world| async move {
-        let (old, new) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let old = world.container(11, &["blue"]).await;
+        let new = world.container(12, &["blue"]).await;
         old.serve(80, "old");
         new.serve(80, "new");
         let key = key(Protocol::Udp, 8080);

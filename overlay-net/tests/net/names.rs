@@ -19,7 +19,9 @@ const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
 
 /// Adds records as the worker would: a service with a VIP and two slots, and an IPv4-only service.
 async fn add_web_records(world: &mut World) {
-    let (one, two, vip) = (ip("10.128.1.11"), ip("10.128.1.12"), ip("10.128.1.100"));
+    let one = ip("10.128.1.11");
+    let two = ip("10.128.1.12");
+    let vip = ip("10.128.1.100");
     let vip6 = ip("fd00:1:0:11::64");
     let records: &[(&str, &[IpAddr])] = &[
         ("web", &[vip, vip6]),
@@ -82,10 +84,8 @@ fn names_are_visible_only_to_members() {
             )
             .await;
         world.names("inner", &[("web", &[ip("10.128.3.1")])]).await;
-        let (blue, red) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["red"]).await,
-        );
+        let blue = world.container(11, &["blue"]).await;
+        let red = world.container(12, &["red"]).await;
         let both = world.container(13, &["blue", "red"]).await;
         let reversed = world.container(15, &["red", "blue"]).await;
         let mut preferring = world.unattached(16, &["blue"]);
@@ -208,10 +208,8 @@ fn silent_resolver_delays_only_its_clients() {
         let _silent = Resolver::silent(&world.host, Ipv4Addr::new(127, 0, 0, 54));
         Resolver::start(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
         add_web_records(&mut world).await;
-        let (flooding, other) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let flooding = world.container(11, &["blue"]).await;
+        let other = world.container(12, &["blue"]).await;
         // The first resolver is silent, so the second answers: within libc's timeout the first time, and
         // immediately after that.
         let start = Instant::now();
@@ -360,7 +358,8 @@ fn query_flood_starves_no_container_and_leaks_no_memory() {
         let before = memory(pid);
         // Send more queries than the server can handle, from a separate thread and changing ports.
         let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-        let (namespace, stopped) = (flooding.namespace.clone(), std::sync::Arc::clone(&stop));
+        let namespace = flooding.namespace.clone();
+        let stopped = std::sync::Arc::clone(&stop);
         let flood = std::thread::spawn(move || {
             let asked = question("web", RecordType::A);
             let mut sent = 0_u64;
@@ -378,7 +377,8 @@ fn query_flood_starves_no_container_and_leaks_no_memory() {
         let start = Instant::now();
         let mut times = Vec::new();
         while start.elapsed() < Duration::from_secs(2) {
-            let (asked, waited) = (Instant::now(), run_queue_delay(pid));
+            let asked = Instant::now();
+            let waited = run_queue_delay(pid);
             assert_eq!(lookup_a(&other.namespace, "web").await, "NoError 10.128.1.100");
             let others = run_queue_delay(pid).saturating_sub(waited);
             times.push(asked.elapsed().saturating_sub(others));
@@ -434,10 +434,8 @@ fn exited_container_namespace_is_released() {
             world.router().enter(read).unwrap()
         };
         let before = links();
-        let (detached, unreported) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let detached = world.container(11, &["blue"]).await;
+        let unreported = world.container(12, &["blue"]).await;
         // Keep a DNS connection open until the container exits.
         let stream = detached
             .namespace

@@ -54,10 +54,8 @@ fn networks_span_nodes_and_stay_isolated() {
 fn vip_balances_across_nodes() {
     with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
-        let (near, far) = (
-            cluster.container(0, 11, &["blue"]).await,
-            cluster.container(1, 12, &["blue"]).await,
-        );
+        let near = cluster.container(0, 11, &["blue"]).await;
+        let far = cluster.container(1, 12, &["blue"]).await;
         near.serve(80, "near");
         far.serve(80, "far");
         cluster.group("blue", 100, &[&near, &far]).await;
@@ -160,7 +158,8 @@ fn published_port_balances_by_task_not_by_node() {
 #[test]
 fn tunnel_sends_from_advertised_address() {
     with_cluster(2, 0, |mut cluster| async move {
-        let (host, other) = (&cluster.nodes[0].host, cluster.nodes[1].underlay);
+        let host = &cluster.nodes[0].host;
+        let other = cluster.nodes[1].underlay;
         for words in [
             "address add 192.0.2.77/32 dev lo".to_owned(),
             format!("route add {other} via 192.0.2.9 src 192.0.2.77"),
@@ -312,10 +311,8 @@ fn tunnel_accepts_packets_only_from_nodes() {
 fn closes_connections_to_a_removed_node() {
     with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
-        let (near, far) = (
-            cluster.container(0, 11, &["blue"]).await,
-            cluster.container(1, 12, &["blue"]).await,
-        );
+        let near = cluster.container(0, 11, &["blue"]).await;
+        let far = cluster.container(1, 12, &["blue"]).await;
         near.serve(80, "near");
         far.serve(80, "far");
         cluster.group("blue", 100, &[&far]).await;
@@ -347,7 +344,8 @@ fn repairs_tunnel_objects() {
         server.serve(80, "server");
         cluster.publish(PORT, 100, &[&server], 80).await;
         let router = cluster.nodes[0].router();
-        let (far_router, outside) = (cluster.nodes[1].router(), cluster.outside.clone());
+        let far_router = cluster.nodes[1].router();
+        let outside = cluster.outside.clone();
         let entry = cluster.nodes[0].addresses[0];
         let works = || async {
             request_tcp(&client.namespace, server.v4(), 80).await.is_ok()
@@ -400,10 +398,8 @@ fn repairs_tunnel_objects() {
 #[test]
 fn other_nodes_drop_a_container_before_it_is_stopped() {
     with_cluster(2, 0, |mut cluster| async move {
-        let (near, far) = (
-            cluster.container(0, 11, &["blue"]).await,
-            cluster.container(1, 12, &["blue"]).await,
-        );
+        let near = cluster.container(0, 11, &["blue"]).await;
+        let far = cluster.container(1, 12, &["blue"]).await;
         cluster.group("blue", 100, &[&near, &far]).await;
         let net = cluster.nodes[1].net.clone();
         let addresses: Vec<IpAddr> = far.addresses[0].iter().collect();

@@ -31,10 +31,8 @@ fn hosts() -> impl Iterator<Item = (IpAddr, &'static str)> {
 #[test]
 fn published_port_forwards_and_keeps_client_address() {
     with_host(|mut world: World| async move {
-        let (one, two) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let one = world.container(11, &["blue"]).await;
+        let two = world.container(12, &["blue"]).await;
         let inner = world.container(13, &["inner"]).await;
         one.serve(80, "one");
         two.serve(80, "two");
@@ -104,10 +102,8 @@ fn sctp_init(to: u16) -> Vec<u8> {
 #[test]
 fn sctp_port_forwards_without_kernel_sctp() {
     with_host(|mut world: World| async move {
-        let (one, two) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let one = world.container(11, &["blue"]).await;
+        let two = world.container(12, &["blue"]).await;
         let raw = |at: &Namespace| {
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
             let open = || socket_with(AddressFamily::INET, SocketType::RAW, flags, Some(ipproto::SCTP));
@@ -146,10 +142,8 @@ fn sctp_port_forwards_without_kernel_sctp() {
 #[test]
 fn port_on_one_address_applies_only_there() {
     with_host(|mut world: World| async move {
-        let (one, two) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let one = world.container(11, &["blue"]).await;
+        let two = world.container(12, &["blue"]).await;
         one.serve(80, "one");
         two.serve(81, "two");
         let [v4, v6] = HOST.map(|host| host.parse::<IpAddr>().unwrap());

@@ -202,7 +202,8 @@ pub(crate) async fn assert_seamless_upgrade(mut world: World, container: Contain
         .unwrap();
     // A client sends requests continuously and expects prompt responses.
     let asking = {
-        let (namespace, host) = (container.namespace.clone(), world.host.clone());
+        let namespace = container.namespace.clone();
+        let host = world.host.clone();
         tokio::task::spawn_local(async move {
             let mut answered = 0;
             loop {

@@ -60,10 +60,8 @@ fn connections_are_spread_evenly() {
 #[test]
 fn backend_sees_client_address_and_can_reach_itself() {
     with_host(|mut world| async move {
-        let (client, backend) = (
-            world.container(10, &["blue"]).await,
-            world.container(11, &["blue"]).await,
-        );
+        let client = world.container(10, &["blue"]).await;
+        let backend = world.container(11, &["blue"]).await;
         let stranger = world.container(12, &["red"]).await;
         backend.serve(80, "backend");
         world.group("blue", 100, &[&backend]).await;
@@ -167,10 +165,8 @@ fn no_connection_is_lost_while_backends_come_and_go() {
 fn draining_backend_keeps_connections_until_stopped() {
     with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
-        let (old, new) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let old = world.container(11, &["blue"]).await;
+        let new = world.container(12, &["blue"]).await;
         old.serve(80, "old");
         new.serve(80, "new");
         world.group("blue", 100, &[&old]).await;
@@ -203,10 +199,8 @@ fn draining_backend_keeps_connections_until_stopped() {
 fn idle_clients_are_disconnected_when_backend_stops() {
     with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
-        let (old, new) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let old = world.container(11, &["blue"]).await;
+        let new = world.container(12, &["blue"]).await;
         old.serve(80, "old");
         for number in 0..2 {
             world.group("blue", 100, &[&old]).await;
@@ -238,10 +232,8 @@ fn idle_clients_are_disconnected_when_backend_stops() {
 fn clients_are_disconnected_even_if_later_step_fails() {
     with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
-        let (old, new) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let old = world.container(11, &["blue"]).await;
+        let new = world.container(12, &["blue"]).await;
         old.serve(80, "old");
         new.serve(80, "new");
         world.group("blue", 100, &[&old]).await;
@@ -284,10 +276,8 @@ fn clients_are_disconnected_even_if_later_step_fails() {
 fn udp_flow_moves_to_another_backend() {
     with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
-        let (old, new) = (
-            world.container(11, &["blue"]).await,
-            world.container(12, &["blue"]).await,
-        );
+        let old = world.container(11, &["blue"]).await;
+        let new = world.container(12, &["blue"]).await;
         old.serve(80, "old");
         new.serve(80, "new");
         world.group("blue", 100, &[&old]).await;

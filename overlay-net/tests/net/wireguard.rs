@@ -47,7 +47,8 @@ fn configure_link(namespace: &Namespace, address: &str) {
 
 /// Configures a device's key and its only peer.
 fn configure_device(socket: &Path, own: &Key, peer: &Key, endpoint: &str, address: &str) {
-    let (own, peer) = (own.to_hex(), peer.public().to_hex());
+    let own = own.to_hex();
+    let peer = peer.public().to_hex();
     let text = format!(
         "set=1\nprivate_key={own}\nlisten_port={PORT}\npublic_key={peer}\nendpoint={endpoint}:{PORT}\nallowed_ip={address}/32"
     );
@@ -57,7 +58,8 @@ fn configure_device(socket: &Path, own: &Key, peer: &Key, endpoint: &str, addres
 /// Starts one device in `shoal-net` and a peer device outside.
 async fn start_devices(world: &mut World) -> Device {
     let dir = world.dir().to_owned();
-    let (own, others) = (dir.join("own.sock"), dir.join("others.sock"));
+    let own = dir.join("own.sock");
+    let others = dir.join("others.sock");
     world.config.devices.insert(LINK.to_owned(), own.clone());
     world.reopen(&[]).await;
     let outside = world.outside.clone();

@@ -74,7 +74,8 @@ pub(crate) fn with_host<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
         .build()
         .unwrap();
     let world = runtime.block_on(World::new());
-    let (config, directory) = (world.config.clone(), Rc::clone(&world.directory));
+    let config = world.config.clone();
+    let directory = Rc::clone(&world.directory);
     let run = || {
         LocalSet::new().block_on(&runtime, async {
             tokio::time::timeout(DEADLINE * 6, test(world))
@@ -482,10 +483,8 @@ pub(crate) fn serve(namespace: &Namespace, port: u16, name: &str) {
             (tcp, udp)
         })
         .unwrap();
-    let (tcp, udp) = (
-        TcpListener::from_std(tcp).unwrap(),
-        UdpSocket::from_std(udp).unwrap(),
-    );
+    let tcp = TcpListener::from_std(tcp).unwrap();
+    let udp = UdpSocket::from_std(udp).unwrap();
     let name = name.to_owned();
     let udp_name = name.clone();
     tokio::spawn(async move {

@@ -113,7 +113,8 @@ impl<'a, W: FnMut(&[IoSlice<'_>])> Coalescer<'a, W> {
             return false;
         };
         let first = &first[VNET_HDR_LEN..];
-        let (tcp, data) = (before.tcp, before.data);
+        let tcp = before.tcp;
+        let data = before.data;
         let same = |from: usize, until: usize| first[from..until] == packet[from..until];
         if self.ended
             || (segment.tcp, segment.data) != (tcp, data)
@@ -235,7 +236,8 @@ mod tests {
 
     #[test]
     fn keeps_other_packets_separate_and_in_order() {
-        let (one, other) = (segments(false, 3000, 1), segments(false, 2000, 900_000));
+        let one = segments(false, 3000, 1);
+        let other = segments(false, 2000, 900_000);
         let mut wrong = one[1].clone();
         *wrong.last_mut().unwrap() ^= 1;
         let ping = {

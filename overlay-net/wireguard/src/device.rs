@@ -128,7 +128,8 @@ impl Device {
     fn run(mut running: ControlThread) -> io::Result<Self> {
         running.uapi.set_nonblocking(true)?;
         running.start_workers()?;
-        let (shared, stop) = (Arc::clone(&running.shared), Arc::clone(&running.stop));
+        let shared = Arc::clone(&running.shared);
+        let stop = Arc::clone(&running.stop);
         let tun = running.tun.first().cloned();
         let thread = std::thread::Builder::new()
             .name("wireguard-keys".to_owned())

@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn handshake_needs_matching_keys() {
-        let (one, other) = (Key::generate().unwrap(), Key::generate().unwrap());
+        let one = Key::generate().unwrap();
+        let other = Key::generate().unwrap();
         let stamp = [7; 12];
         let (mut initiator, first) = initiate(&one, &other.public(), &Key([1; 32]), &stamp).unwrap();
         let responder = read_initiation(&other, &first).unwrap();

@@ -190,7 +190,8 @@ mod tests {
         }
         assert_eq!(outgoing.runs.len(), 4);
         outgoing.flush(&from);
-        let (mut found, mut room) = (Vec::new(), vec![0; 65_536]);
+        let mut found = Vec::new();
+        let mut room = vec![0; 65_536];
         while found.len() < expect.len() {
             let Some(burst) = to.receive(&mut room).unwrap() else {
                 continue;

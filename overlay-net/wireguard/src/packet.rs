@@ -54,7 +54,9 @@ impl<'a> Outbound<'a> {
     pub(crate) fn parse(read: &'a [u8]) -> Option<Self> {
         let (header, bytes) = read.split_first_chunk::<VNET_HDR_LEN>()?;
         let field = |at: usize| usize::from(u16::from_ne_bytes([header[at], header[at + 1]]));
-        let (size, start, offset) = (field(4), field(6), field(8));
+        let size = field(4);
+        let start = field(6);
+        let offset = field(8);
         let length = match bytes.first()? >> 4 {
             4 if bytes.len() >= 20 => 20,
             6 if bytes.len() >= 40 => 40,

@@ -230,7 +230,8 @@ mod tests {
         for target in targets {
             let bytes: Vec<u8> = (0..10_500_u32).map(|n| u8::try_from(n % 255).unwrap()).collect();
             one.send(target, &bytes, 1000).unwrap();
-            let (mut received, mut buffer) = (Vec::new(), vec![0; 65_536]);
+            let mut received = Vec::new();
+            let mut buffer = vec![0; 65_536];
             while received.len() < bytes.len() {
                 let bursts = two.iter().map(|socket| {
                     socket

@@ -194,7 +194,8 @@ mod tests {
 
     #[test]
     fn parses_settings_in_order() {
-        let (one, other) = (Key([1; 32]), Key([2; 32]));
+        let one = Key([1; 32]);
+        let other = Key([2; 32]);
         let text = format!(
             "set=1\nprivate_key={one}\nlisten_port=51877\nfwmark=7\nreplace_peers=true\npublic_key={other}\n\
              preshared_key={one}\nendpoint=[fd00::1]:51877\npersistent_keepalive_interval=25\n\

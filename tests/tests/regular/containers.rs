@@ -362,7 +362,8 @@ fn update_changes_limits_without_restart() -> Result<()> {
     };
     let read = |files: [String; 2]| files.iter().find_map(|file| fs::read_to_string(file).ok());
     until("the limits to be applied", WAIT_TIMEOUT, || {
-        let (memory, pids) = (cgroup_path("memory"), cgroup_path("pids"));
+        let memory = cgroup_path("memory");
+        let pids = cgroup_path("pids");
         let memory = read([
             format!("/sys/fs/cgroup/memory{memory}/memory.limit_in_bytes"),
             format!("/sys/fs/cgroup{memory}/memory.max"),
@@ -445,7 +446,8 @@ async fn attach_and_start(channel: Channel, id: &str) -> Result<AttachResult, St
         awaits_client: true,
     };
     containers.start_container(start).await?;
-    let (mut printed, mut code) = (Vec::new(), None);
+    let mut printed = Vec::new();
+    let mut code = None;
     while let Some(message) = output.message().await? {
         match message.response {
             Some(exec_response::Response::Stdout(bytes)) => printed.extend(bytes),

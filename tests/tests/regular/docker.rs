@@ -126,10 +126,8 @@ fn request(host: &Host, status: &str, args: &[&str]) -> Result<String> {
 /// empty.
 fn call(host: &Host, status: &str, line: &str, body: &Value) -> Result<Value> {
     let (method, path) = line.split_once(' ').context("no method")?;
-    let (address, text) = (
-        format!("http://docker{}", path.replace('"', "%22")),
-        body.to_string(),
-    );
+    let address = format!("http://docker{}", path.replace('"', "%22"));
+    let text = body.to_string();
     let mut args = vec!["--globoff", "--max-time", "30", "-X", method, &address];
     if !body.is_null() {
         args.extend(["-H", "Content-Type: application/json", "-d", &text]);

@@ -137,7 +137,8 @@ fn exit_while_daemon_is_down_has_code_and_time() -> Result<()> {
         ensure!(host.shoal(&["logs", &task])? == "ready\n", "not yet");
         Ok(())
     })?;
-    let (pid, shim) = (host.task_pid(&task)?, shim_pid(&host, &task)?);
+    let pid = host.task_pid(&task)?;
+    let shim = shim_pid(&host, &task)?;
     host.kill_daemon()?;
     host.signal("-TERM", &pid)?;
     until("the shim to exit", WAIT_TIMEOUT, || {

@@ -12,10 +12,8 @@ sh "$0" other 2>&1 | grep checksum; test -z "$(find other -type f)""#;
 
 #[test]
 fn only_a_package_with_the_right_checksum_is_installed() -> Result<()> {
-    let (dir, script) = (
-        tempfile::tempdir()?,
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/install.sh"),
-    );
+    let dir = tempfile::tempdir()?;
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/install.sh");
     let output = Command::new("sh")
         .args(["-ec", SCENARIO, script])
         .current_dir(dir.path())

@@ -190,7 +190,8 @@ fn cp_matches_docker() -> Result<()> {
         host.shoal(&["exec", "web.1", "ls", "/srv/link"]).map(drop)
     })?;
     fs::create_dir(host.dir().join("old"))?;
-    let (from, old) = ("web.1:/srv/dir", local_path("old"));
+    let from = "web.1:/srv/dir";
+    let old = local_path("old");
     for (source, destination, expect) in [
         (from, local_path("new"), "new/one"),
         (from, old.clone(), "old/dir/one"),
@@ -288,7 +289,8 @@ fn cp_diff_and_commit_work_on_stopped_container() -> Result<()> {
     let id = host.shoal(&[&create[..], &["sh", "-c", script]].concat())?;
     host.shoal(&["start", "box"])?;
     host.shoal(&["wait", "box"])?;
-    let (conf, back) = (file(&host, "conf"), file(&host, "back"));
+    let conf = file(&host, "conf");
+    let back = file(&host, "back");
     fs::write(&conf, "conf\n")?;
     until("the container to be stopped", WAIT_TIMEOUT, || {
         host.shoal(&["cp", &conf, "box:/conf"]).map(drop)
@@ -327,7 +329,8 @@ fn cp_streams_large_files() -> Result<()> {
     const MIB: u64 = 256;
     let host = Host::with_busybox("large")?;
     start(&host, "web", &[], &SLEEP)?;
-    let (large, back) = (file(&host, "large"), file(&host, "back"));
+    let large = file(&host, "large");
+    let back = file(&host, "back");
     fs::File::create(&large)?.set_len(MIB << 20)?;
     // Warm up, so that one-time allocations are not counted.
     host.shoal(&["cp", "/etc/hosts", "web.1:/small"])?;

@@ -37,7 +37,8 @@ fn service_shares_pid_and_ipc_and_follows_replacement() -> Result<()> {
     let script = "ps -o args | grep -c '^sleep [12]00000'; cat /dev/shm/word; readlink /proc/self/ns/ipc";
     let probe = |task: &str| host.shoal(&["exec", task, "sh", "-c", script]);
     let id = |service: &str| -> Result<String> { Ok(text(&host.wait_running(service, 1)?[0], "ID")) };
-    let (app, helper) = (id("app_app")?, id("app_helper")?);
+    let app = id("app_app")?;
+    let helper = id("app_helper")?;
     let both = |task: &str| {
         until("the namespaces to be shared", WAIT_TIMEOUT, || {
             let seen = probe(task)?;

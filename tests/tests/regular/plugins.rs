@@ -94,7 +94,8 @@ fn containers_use_plugin_volumes() -> Result<()> {
 fn tasks_run_where_the_plugin_is_and_move_with_their_data() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     let store = one.dir().join("store");
     fs::create_dir(&store)?;
     two.mount_shared(&store)?;

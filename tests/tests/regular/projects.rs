@@ -145,7 +145,8 @@ fn a_local_project_follows_the_conventions_of_compose() -> Result<()> {
 #[test]
 fn a_target_has_its_own_files_and_keeps_its_routes() -> Result<()> {
     let lan = Lan::new()?;
-    let (hosts, laptop) = (cluster(&lan, &["one"], &[])?, lan.client("laptop")?);
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let laptop = lan.client("laptop")?;
     write_project(&laptop)?;
     laptop.write_file("/srv/context", hosts[0].shoal(&["cluster", "client-cert"])?)?;
     expect(
@@ -278,7 +279,8 @@ fn watching_reaches_new_tasks_and_leaves_no_copied_files() -> Result<()> {
 #[test]
 fn an_operator_builds_and_runs_within_the_stack() -> Result<()> {
     let lan = Lan::new()?;
-    let (hosts, laptop) = (cluster(&lan, &["one"], &["two"])?, lan.client("laptop")?);
+    let hosts = cluster(&lan, &["one"], &["two"])?;
+    let laptop = lan.client("laptop")?;
     write_built_project(&hosts[0])?;
     write_built_project(&laptop)?;
     expect(

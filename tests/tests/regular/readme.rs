@@ -39,7 +39,8 @@ fn cargo(dir: &Path) -> Result<()> {
 #[test]
 fn readme_quick_start_works() -> Result<()> {
     let host = Host::new("readme", HostOptions::default())?;
-    let (stubs, root) = (host.dir().join("made"), host.dir().join("root"));
+    let stubs = host.dir().join("made");
+    let root = host.dir().join("root");
     cargo(&stubs)?;
     let bin = root.join("usr/local/bin");
     let path = [bin.display(), stubs.display()]

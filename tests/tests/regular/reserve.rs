@@ -32,7 +32,8 @@ fn a_node_outlasts_tasks_that_exhaust_it() -> Result<()> {
     host.shoal(&["network", "create", "--driver", "overlay", "back"])?;
     let routed = ["--network", "back", "--route", "shop.localhost:8000"];
     host.create("web", &routed, &["sh", "-c", SERVER])?;
-    let (net, web) = (host.net()?, host.running("web", 1)?);
+    let net = host.net()?;
+    let web = host.running("web", 1)?;
     let page = || curl(&net, "127.0.0.1", "-kL http://shop.localhost/");
     let status = || status(&host);
     wait_for("served", page)?;

@@ -212,7 +212,8 @@ fn signals_are_forwarded_to_the_program() -> Result<()> {
 fn files_of_the_host_and_volumes_of_the_image_are_mounted() -> Result<()> {
     let host = Host::with_busybox("mounted")?;
     let file = |name: &str| host.dir().join(name).display().to_string();
-    let (archive, conf) = (file("busybox.tar"), file("app.conf"));
+    let archive = file("busybox.tar");
+    let conf = file("app.conf");
     fs::write(&conf, "conf\n")?;
     let declared = "VOLUME /var/lib/app";
     host.shoal(&["image", "import", "-c", declared, &archive, "app:1"])?;

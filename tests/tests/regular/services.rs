@@ -305,10 +305,8 @@ fn health_gates_running_and_an_unhealthy_task_is_replaced() -> Result<()> {
             .iter()
             .find(|row| row["ID"] == task.as_str())
             .context("no history")?;
-        let (state, error) = (
-            ended["CurrentState"].as_str().unwrap_or_default(),
-            ended["Error"].as_str().unwrap_or_default(),
-        );
+        let state = ended["CurrentState"].as_str().unwrap_or_default();
+        let error = ended["Error"].as_str().unwrap_or_default();
         ensure!(
             state.starts_with("Failed") && error.contains("unhealthy"),
             "{ended:#?}"

@@ -65,7 +65,8 @@ impl<'a> SecondDaemon<'a> {
     }
 
     fn down(&mut self, extra: &[&str]) -> Result<()> {
-        let (state, run) = (self.state.display().to_string(), self.run.display().to_string());
+        let state = self.state.display().to_string();
+        let run = self.run.display().to_string();
         let mut args = vec!["dev", "down", "--state-dir", &state, "--run-dir", &run];
         args.extend(extra);
         self.shoal(&args)?;
@@ -176,7 +177,9 @@ type Snapshot = (BTreeSet<String>, BTreeSet<PathBuf>, BTreeSet<u32>);
 /// Checks that the host's instance works, and returns the state that a second instance must not change.
 fn snapshot(host: &Host) -> Result<Snapshot> {
     let state = host.external_path(&host.state_dir());
-    let (containers, cgroups, helpers) = (containers(host)?, cgroups(&state), helpers(&state)?);
+    let containers = containers(host)?;
+    let cgroups = cgroups(&state);
+    let helpers = helpers(&state)?;
     ensure!(containers.len() == 2, "{containers:?}");
     ensure!(
         !cgroups.is_empty() && helpers.len() == 1,

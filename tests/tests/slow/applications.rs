@@ -99,7 +99,8 @@ impl Deployment {
     /// Deploys the example, which must fail and print `reason`.
     fn deploy_fails(&self, reason: &str) -> Result<()> {
         let output = self.try_deploy()?;
-        let (status, printed) = (output.status, printed(&output));
+        let status = output.status;
+        let printed = printed(&output);
         ensure!(
             status.code() == Some(1) && printed.contains(reason),
             "expected a failure with {reason:?}, found {status}:\n{printed}"

@@ -90,7 +90,8 @@ impl Cluster {
     fn interrupt(&mut self, verb: &str, step: Step, victim: Victim) -> Result<()> {
         let saved = self.write()?;
         self.hosts[0].shoal(&["volume", "backup", "data"])?;
-        let (backups, latest) = (self.hosts[0].backups("data")?.len(), self.write()?);
+        let backups = self.hosts[0].backups("data")?.len();
+        let latest = self.write()?;
         let source = text(&self.hosts[0].wait_volume("data", "Status", "available")?, "Node");
         let target = if source == "a" { "b" } else { "a" };
         let leader = leader(&self.hosts[0])?;

@@ -82,7 +82,8 @@ fn churn_affects_no_other_service_and_leaks_nothing() -> Result<()> {
     ];
     churn.run(&mut dice, half, &checker)?;
     settled("the first half to leave nothing")?;
-    let (load, created) = (Usage::capture(&host)?, churn.created);
+    let load = Usage::capture(&host)?;
+    let created = churn.created;
     churn.run(&mut dice, half, &checker)?;
     settled("the second half to leave nothing")?;
     let created = churn.created - created;
@@ -140,7 +141,8 @@ impl<'a> Churn<'a> {
         let number = dice.roll(SERVICES);
         let name = format!("s{number}");
         if !self.replicas.contains_key(&number) {
-            let (port, count) = (format!("{}:80", equal::churn_port(number)), 1 + dice.roll(3));
+            let port = format!("{}:80", equal::churn_port(number));
+            let count = 1 + dice.roll(3);
             let networks = [&["blue"][..], &["red"], &["blue", "red"]][dice.roll(3)];
             let mut flags = vec![
                 "-d",

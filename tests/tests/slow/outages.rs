@@ -61,7 +61,9 @@ fn postgres_keeps_every_commit_through_short_outages() -> Result<()> {
 }
 
 fn deploy(hosts: &[Host]) -> Result<()> {
-    let (manager, image, data) = (&hosts[0], Postgres::IMAGE, Postgres::DATA);
+    let manager = &hosts[0];
+    let image = Postgres::IMAGE;
+    let data = Postgres::DATA;
     hosts.iter().try_for_each(Host::load_postgres)?;
     let create = "service create --quiet --update-monitor 1s --network back --constraint node.hostname";
     for line in [
@@ -83,7 +85,8 @@ fn deploy(hosts: &[Host]) -> Result<()> {
 fn run_outages(lan: &Lan, hosts: &mut [Host], seed: u64) -> Result<()> {
     let [manager, server, _] = <&mut [Host; 3]>::try_from(hosts)?;
     let original = Server::observe(manager, server)?;
-    let (mut dice, mut down_count) = (Dice::new(seed), 0);
+    let mut dice = Dice::new(seed);
+    let mut down_count = 0;
     let mut kinds = KINDS.repeat(OUTAGES / KINDS.len());
     for number in 1..=OUTAGES {
         let kind = kinds.swap_remove(dice.roll(kinds.len()));

@@ -102,7 +102,8 @@ fn start_mock(
     hangs: &'static str,
     garbles: &'static str,
 ) -> Result<Requests> {
-    let (requests, held) = (Requests::default(), Mutex::new(Vec::new()));
+    let requests = Requests::default();
+    let held = Mutex::new(Vec::new());
     let received = Arc::clone(&requests);
     host.net()?
         .listen(&format!("127.0.0.1:{port}"), move |mut stream| {
@@ -134,7 +135,8 @@ fn start_mock(
 }
 
 fn read_request(stream: &TcpStream) -> Result<(String, Value)> {
-    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         ensure!(reader.read_line(&mut head)? > 0, "the request is incomplete");
     }

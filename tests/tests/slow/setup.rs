@@ -97,7 +97,8 @@ fn prepare_laptop(laptop: &Host) -> Result<String> {
 fn two_commands_lead_to_a_site_that_is_restored_and_upgraded() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = vec![lan.client("one")?, lan.client("two")?, lan.client("three")?];
-    let (laptop, s3) = (lan.client("laptop")?, S3Server::on_lan(&lan)?);
+    let laptop = lan.client("laptop")?;
+    let s3 = S3Server::on_lan(&lan)?;
     let key = prepare_laptop(&laptop)?;
     let mut servers = hosts
         .iter()

@@ -108,7 +108,8 @@ fn remove_ignored(context: &Path, directory: &str, ignore: &IgnorePatterns) -> i
         } else {
             format!("{directory}/{name}")
         };
-        let (is_directory, ignored) = (entry.file_type()?.is_dir(), ignore.ignores(&path));
+        let is_directory = entry.file_type()?.is_dir();
+        let ignored = ignore.ignores(&path);
         match (is_directory, ignored) {
             (false, true) => fs::remove_file(entry.path())?,
             (true, true) if !ignore.has_exceptions() => fs::remove_dir_all(entry.path())?,

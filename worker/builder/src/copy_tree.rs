@@ -132,7 +132,8 @@ impl<'a> TreeCopy<'a> {
         let names = list_names(&levels[depth].from).map_err(file_error("copy to", &levels[depth].path))?;
         for name in names.iter().map(as_os_str) {
             let level = &levels[depth];
-            let (inside, path) = (level.inside.join(name), level.path.join(name));
+            let inside = level.inside.join(name);
+            let path = level.path.join(name);
             let (kind, stat) = tree::stat_entry(&level.from, name).map_err(file_error("copy to", &path))?;
             let is_included = self.filter.includes(&inside);
             if kind == FileType::Directory && (is_included || self.filter.may_include_within(&inside)) {

@@ -26,7 +26,8 @@ impl StageBuilder<'_> {
         }
         let images = self.builder.runtime.images();
         let directory = images.work_directory().map_err(|error| error_chain(&error))?;
-        let (mut names, mut digests) = (Vec::new(), String::new());
+        let mut names = Vec::new();
+        let mut digests = String::new();
         for (number, url) in step.urls.iter().enumerate() {
             self.builder.send_status(format!("fetching {url}")).await;
             // Use one directory per URL, since two files may have the same name.

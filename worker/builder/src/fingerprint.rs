@@ -42,7 +42,8 @@ pub(crate) fn fingerprint(root: &OwnedFd, step: &Copy) -> Result<Key, String> {
 /// # Errors
 /// Fails if a file cannot be read.
 pub fn context_key(directory: &Path) -> Result<Key, String> {
-    let (mut listing, top) = (Listing::default(), Path::new(""));
+    let mut listing = Listing::default();
+    let top = Path::new("");
     listing.add_contents(&open_root(directory)?, (top, top), &Filter::default())?;
     Ok(Key::context(listing.entries))
 }

@@ -97,7 +97,8 @@ impl Checkout {
 
     /// Copies the checkout to the step's target. Blocks.
     pub(crate) fn copy(&self, operation: &CopyOperation<'_>) -> Result<(), String> {
-        let (repository, root) = (&self.repository, self.directory.path());
+        let repository = &self.repository;
+        let root = self.directory.path();
         let source = tree::open_root(root)?;
         if tree::open_directory(&source, Path::new(&repository.directory)).is_err() {
             let url = repository.public_url();

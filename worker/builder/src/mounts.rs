@@ -60,7 +60,8 @@ impl StageBuilder<'_> {
         step: &Run,
         spec: &mut ContainerSpec,
     ) -> Result<MountResources, String> {
-        let (mut resources, mut contents) = (MountResources::default(), Contents::new());
+        let mut resources = MountResources::default();
+        let mut contents = Contents::new();
         for requested in &step.mounts {
             let mount = match &requested.kind {
                 MountKind::Bind { from, source } => {
@@ -198,7 +199,8 @@ impl StageBuilder<'_> {
         let images = self.builder.runtime.images().clone();
         let directory = images.work_directory().map_err(|error| error_chain(&error))?;
         let target = tree::open_root(directory.path())?;
-        let (step, source) = (copy_of(from, source), PathBuf::from(source));
+        let step = copy_of(from, source);
+        let source = PathBuf::from(source);
         let copied = tokio::task::spawn_blocking(move || {
             let operation = CopyOperation {
                 source: &root,

@@ -125,7 +125,8 @@ impl StageBuilder<'_> {
     }
 
     fn ignores_cache(&self) -> bool {
-        let (spec, name) = (self.builder.spec, self.builder.plan.name(self.stage));
+        let spec = self.builder.spec;
+        let name = self.builder.plan.name(self.stage);
         spec.no_cache
             || spec
                 .no_cache_stages
@@ -202,7 +203,8 @@ impl StageBuilder<'_> {
         if let Some(key) = context.cached_key(&selection) {
             return Ok(key);
         }
-        let (root, step) = (self.open_source(&step.from).await?, step.clone());
+        let root = self.open_source(&step.from).await?;
+        let step = step.clone();
         let key = tokio::task::spawn_blocking(move || fingerprint(&root, &step)).await;
         let key = key.map_err(|error| error.to_string())??;
         context.store_key(&selection, key);
@@ -280,7 +282,8 @@ impl StageBuilder<'_> {
             .mount_writable(&self.built.image, container.id().as_str())
             .await;
         let writable = writable.map_err(|error| error_chain(&error))?;
-        let (owner, step) = (self.owner(writable.root(), &step.chown).await?, step.clone());
+        let owner = self.owner(writable.root(), &step.chown).await?;
+        let step = step.clone();
         let copied = tokio::task::spawn_blocking(move || {
             let operation = CopyOperation {
                 source: &source,
@@ -313,10 +316,8 @@ impl StageBuilder<'_> {
             .mount_writable(&self.built.image, container.id().as_str())
             .await;
         let writable = writable.map_err(|error| error_chain(&error))?;
-        let (owner, path) = (
-            self.owner(writable.root(), &step.user).await?,
-            PathBuf::from(&step.path),
-        );
+        let owner = self.owner(writable.root(), &step.user).await?;
+        let path = PathBuf::from(&step.path);
         let result = tokio::task::spawn_blocking(move || {
             let path = tree::resolve(writable.root(), &path)?;
             tree::make_directories(writable.root(), &path, owner).map(drop)
@@ -372,7 +373,8 @@ impl StageBuilder<'_> {
             ));
         }
         let before = runtime.images().mount_read_only(&self.built.image).await;
-        let (before, targets) = (before.map_err(|error| error_chain(&error))?, resources.targets);
+        let before = before.map_err(|error| error_chain(&error))?;
+        let targets = resources.targets;
         let found = tokio::task::spawn_blocking(move || MountPoints::find(&before, &targets));
         found.await.map_err(|error| error.to_string())?
     }
@@ -397,7 +399,8 @@ impl StageBuilder<'_> {
         container: &InternalContainer,
         mut address: Option<Box<dyn StepAddress>>,
     ) -> Result<i32, String> {
-        let (runtime, id) = (self.builder.runtime, container.id());
+        let runtime = self.builder.runtime;
+        let id = container.id();
         if let Some(address) = &mut address {
             let namespace = runtime.network_namespace(id).await;
             let namespace = namespace.map_err(|error| error_chain(&error))?;

@@ -51,7 +51,9 @@ pub(crate) fn resolve(root: &OwnedFd, path: &Path) -> Result<PathBuf, String> {
         let parts = parts.filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
         parts.map(|part| part.as_os_str().to_owned()).collect()
     };
-    let (mut pending, mut resolved, mut links) = (reversed(path), PathBuf::new(), 0);
+    let mut pending = reversed(path);
+    let mut resolved = PathBuf::new();
+    let mut links = 0;
     while let Some(name) = pending.pop() {
         if name == ".." {
             resolved.pop();

@@ -32,7 +32,8 @@ async fn run(world: &World, context: &Path, dockerfile: &str, spec: BuildSpec) -
         ..spec
     };
     let (sender, mut events) = mpsc::channel(16);
-    let (mut statuses, mut output) = (Vec::new(), Vec::new());
+    let mut statuses = Vec::new();
+    let mut output = Vec::new();
     let listening = async {
         while let Some(event) = events.recv().await {
             match event {
@@ -113,7 +114,8 @@ CMD ["cat", "/etc/conf"]
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn multi_stage_build_succeeds_and_is_cached() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     let first = run(&world, context.path(), STAGES, named("app:1")).await;
     let built = first.result.unwrap();
     assert!(
@@ -203,7 +205,8 @@ ADD --unpack=false archive.xz /whole
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_filters_files_and_add_unpacks_archives() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     fs::write(context.path().join("archive.xz"), XZ).unwrap();
     fs::write(context.path().join("archive.bz2"), BZIP2).unwrap();
     let first = run(&world, context.path(), COPY_OPTIONS, BuildSpec::default()).await;
@@ -235,7 +238,8 @@ async fn copy_filters_files_and_add_unpacks_archives() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_resolves_destination_symlinks_from_the_image_root() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     let dockerfile = "FROM busybox:test
 RUN mkdir /one /two /absolute /relative && ln -s /absolute /one/deep && ln -s ../relative /two/deep
 COPY src /one/
@@ -250,7 +254,8 @@ COPY src /two/
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_step_names_line_and_leaves_nothing() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     for (dockerfile, expect) in [
         (
             "FROM busybox:test\nRUN echo why; exit 3",
@@ -294,7 +299,8 @@ async fn failed_step_names_line_and_leaves_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn build_is_reproducible_with_source_date_epoch() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     let spec = BuildSpec {
         no_cache: true,
         arguments: BTreeMap::from([("SOURCE_DATE_EPOCH".to_owned(), "1700000000".to_owned())]),
@@ -314,7 +320,8 @@ async fn build_is_reproducible_with_source_date_epoch() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mounts_are_visible_to_step_but_not_in_layer() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     let dockerfile = "FROM busybox:test AS other\nRUN echo other > /file\nFROM busybox:test\n\
         RUN --mount=type=cache,target=/cache,id=c --mount=source=src,target=/src --mount=type=tmpfs,target=/mem \
         --mount=from=other,source=/file,target=/other,rw \
@@ -381,7 +388,8 @@ fn serve(content: &'static str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn add_downloads_url() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     let server = serve("hello");
     let sum = "sha256:2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824";
     let dockerfile = format!(
@@ -475,7 +483,8 @@ git rev-parse HEAD; echo two > docs/page; git commit -qam two";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn add_fetches_repository_again_when_branch_moves() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     let first = run_git_script(context.path(), REPOSITORIES);
     let app = format!("{}/app", serve_repositories(context.path()));
     let dockerfile = format!(
@@ -543,7 +552,8 @@ async fn inspect_build(world: &World, context: &Path, dockerfile: &str, script: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_selects_and_places_files_like_buildkit() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     fs::write(context.path().join("src/deep/d.txt"), "four").unwrap();
     let dockerfile = "FROM busybox:test
 RUN mkdir /out && ln -s /out/real /out/link
@@ -574,7 +584,8 @@ COPY a.txt /out/link
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_keeps_file_types_and_sets_directory_metadata() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     let dockerfile = "FROM busybox:test AS source
 RUN mkdir -p /s/dir && cd /s && chmod 775 dir && echo > a && chmod 4755 a && ln a b && mkfifo pipe && mknod null c 1 3
 FROM busybox:test
@@ -606,7 +617,8 @@ USER $UNSET
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mount_parents_leave_no_trace_and_caches_can_be_seeded() {
-    let (world, context) = (World::new().await, context());
+    let world = World::new().await;
+    let context = context();
     let dockerfile = "FROM busybox:test AS seed
 RUN mkdir /seed && echo seeded > /seed/file
 FROM busybox:test

@@ -93,7 +93,8 @@ pub(crate) enum Error {
 
 impl Error {
     pub(crate) fn file(action: &'static str, path: &Path, cause: impl Into<io::Error>) -> Self {
-        let (path, cause) = (path.to_owned(), cause.into());
+        let path = path.to_owned();
+        let cause = cause.into();
         match cause.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::DiskFull { action, path },
             _ => Self::File {

@@ -30,7 +30,9 @@ pub(crate) fn merge(repository: &Repository) -> Result<()> {
     let open = repository.with(Ok)?;
     let mut seen = HashSet::new();
     while !files.is_empty() {
-        let (mut merged, mut ids, mut total) = (IndexFile::default(), Vec::new(), 0);
+        let mut merged = IndexFile::default();
+        let mut ids = Vec::new();
+        let mut total = 0;
         while total < 2 * SMALL_FILE_BYTES
             && let Some((id, size)) = files.pop()
         {

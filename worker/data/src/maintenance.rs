@@ -22,7 +22,8 @@ pub(crate) fn list(spec: &model::Repository) -> Result<Vec<Backup>> {
         return Ok(Vec::new());
     };
     Catalog::load(&repository.backend)?;
-    let (snapshots, pins) = (repository.snapshots()?, pins(&repository)?);
+    let snapshots = repository.snapshots()?;
+    let pins = pins(&repository)?;
     let damaged = snapshots.damaged.into_iter().map(|(id, damage)| Backup {
         id: full_id(&id),
         damage,
@@ -58,7 +59,8 @@ pub(crate) fn repositories(cluster: &model::Repository) -> Result<Vec<String>> {
 
 pub(crate) fn pin(spec: &model::Repository, backup: &str, pinned: bool) -> Result<()> {
     let repository = Repository::existing(spec)?;
-    let (backend, path) = (&repository.backend, pin_path(&repository.snapshot_id(backup)?));
+    let backend = &repository.backend;
+    let path = pin_path(&repository.snapshot_id(backup)?);
     if !pinned {
         return backend.remove_path(&path);
     }

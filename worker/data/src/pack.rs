@@ -15,7 +15,9 @@ const COMPRESSED: u8 = 2;
 pub(crate) fn parse(cipher: &Cipher, id: Id, bytes: &[u8]) -> Option<IndexPack> {
     let (rest, length) = bytes.split_last_chunk::<4>()?;
     let header = cipher.decrypt(&rest[rest.len().checked_sub(u32::from_le_bytes(*length) as usize)?..])?;
-    let (mut header, mut blobs, mut offset) = (&header[..], Vec::new(), 0_u32);
+    let mut header = &header[..];
+    let mut blobs = Vec::new();
+    let mut offset = 0_u32;
     while let Some([flags]) = take(&mut header) {
         let length = u32::from_le_bytes(take(&mut header)?);
         let plain_length = match flags & COMPRESSED {
@@ -43,7 +45,9 @@ pub(crate) fn parse(cipher: &Cipher, id: Id, bytes: &[u8]) -> Option<IndexPack> 
 
 /// Returns a new pack with the intact blobs of a damaged one, or `None` if there are none.
 pub(crate) fn salvage(cipher: &Cipher, damaged: &IndexPack, bytes: &[u8]) -> Option<(IndexPack, Vec<u8>)> {
-    let (mut content, mut header, mut blobs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut content = Vec::new();
+    let mut header = Vec::new();
+    let mut blobs = Vec::new();
     for mut blob in damaged.blobs.iter().copied() {
         let Some(stored) = intact_blob(cipher, &blob, bytes) else {
             continue;

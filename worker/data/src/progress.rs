@@ -20,7 +20,8 @@ pub(crate) fn advance(bytes: u64) {
 
 /// Returns an event if the job has advanced since the last call.
 pub(crate) fn take_event() -> Option<Event> {
-    let (done, total) = (DONE.load(Relaxed), TOTAL.load(Relaxed));
+    let done = DONE.load(Relaxed);
+    let total = TOTAL.load(Relaxed);
     HAS_ADVANCED.swap(false, Relaxed).then_some(Event::Progress {
         done,
         total: if total == 0 { 0 } else { total.max(done) },

@@ -24,7 +24,8 @@ const PACKS_PER_FILE: usize = 400;
 /// Repairs the damage that listings reveal. After a `failed` survey, also replaces the corrupt packs that it has found,
 /// and takes back the packs that are marked as unused.
 pub(crate) fn run(repository: &Repository, failed: Option<&Survey>) -> Result<()> {
-    let (backend, open) = (&repository.backend, repository.with(Ok)?);
+    let backend = &repository.backend;
+    let open = repository.with(Ok)?;
     // A pack is written before its index file, so this order misses no pack of a backup that runs meanwhile.
     let files = backend.files(FileType::Index)?;
     let sizes: HashMap<Id, u32> = backend.files(FileType::Pack)?.into_iter().collect();
@@ -32,7 +33,8 @@ pub(crate) fn run(repository: &Repository, failed: Option<&Survey>) -> Result<()
         sizes.get(&*pack.id) == Some(&pack.pack_size())
             && failed.is_none_or(|survey| !survey.corrupt.contains(&*pack.id))
     };
-    let (mut unindexed, mut has_dropped_pack) = (sizes.clone(), false);
+    let mut unindexed = sizes.clone();
+    let mut has_dropped_pack = false;
     backend.preload(FileType::Index, &files);
     for (id, _) in files {
         let mut file: IndexFile = match repository.explain(open.get_file(&IndexId::from(id))) {
@@ -67,7 +69,8 @@ pub(crate) fn run(repository: &Repository, failed: Option<&Survey>) -> Result<()
 }
 
 fn salvage(repository: &Repository, damaged: &IndexPack) -> Result<Option<IndexPack>> {
-    let (backend, name) = (&repository.backend, file_name(FileType::Pack, &damaged.id));
+    let backend = &repository.backend;
+    let name = file_name(FileType::Pack, &damaged.id);
     let bytes = backend.read_path(&name)?;
     let state = if bytes.is_some() { "corrupt" } else { "missing" };
     damage::warn(backend, &format!("the file {name} is {state}"));

@@ -120,7 +120,8 @@ impl Repository {
     }
 
     pub(crate) fn snapshots(&self) -> Result<Snapshots> {
-        let (open, files) = (self.with(Ok)?, self.backend.files(FileType::Snapshot)?);
+        let open = self.with(Ok)?;
+        let files = self.backend.files(FileType::Snapshot)?;
         self.backend.preload(FileType::Snapshot, &files);
         let mut snapshots = Snapshots::default();
         for id in files.into_iter().map(|(id, _)| SnapshotId::from(id)) {

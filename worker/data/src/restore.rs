@@ -78,7 +78,10 @@ pub(crate) fn run(spec: &model::Repository, backup: &str, only: &Path, target: &
 fn measure(repository: &Repository, snapshot: &SnapshotFile, only: &Path) -> Result<(Indexed, u64)> {
     let indexed = repository.indexed()?;
     let zeros = ZERO_BLOB_BYTES.map(|size| DataId::from(cipher::file_id(&vec![0; size])));
-    let (mut size, mut room, mut is_found, mut linked) = (0, 0, false, HashSet::new());
+    let mut size = 0;
+    let mut room = 0;
+    let mut is_found = false;
+    let mut linked = HashSet::new();
     repository.walk(&indexed, snapshot, only, |path, node| {
         is_found |= path == only;
         if node.is_file() && node.meta.links > 1 && !linked.insert((node.meta.device_id, node.meta.inode)) {
@@ -233,7 +236,8 @@ impl Restore<'_> {
     /// Downloads, verifies and writes the pieces of one request.
     fn write_pieces(&self, pieces: &[Piece]) -> Result<()> {
         let backend = &self.repository.backend;
-        let (first, last) = (&pieces[0], &pieces[pieces.len() - 1]);
+        let first = &pieces[0];
+        let last = &pieces[pieces.len() - 1];
         let window = backend.prefetch(first.pack, first.stored.start..last.stored.end);
         let window = window.map_err(|error| backend.explain(&backend.fail(error)))?;
         let cipher = self.repository.cipher();

@@ -141,7 +141,8 @@ pub(crate) fn kind(node: &Node) -> Option<Kind> {
 }
 
 pub(crate) fn attributes(node: &Node) -> Attributes {
-    let (meta, mode) = (&node.meta, node.meta.mode.unwrap_or_default());
+    let meta = &node.meta;
+    let mode = node.meta.mode.unwrap_or_default();
     let special = SPECIAL_BITS.iter().filter(|(_, go)| mode & go != 0);
     let xattrs = meta.extended_attributes.iter();
     Attributes {

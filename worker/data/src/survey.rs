@@ -87,7 +87,8 @@ struct Walk {
 
 impl Walker<'_> {
     fn add(&mut self, snapshot: &SnapshotFile, must_read: impl Fn(&Id) -> bool) -> Result<()> {
-        let (mut walk, mut pending) = (Walk::default(), vec![snapshot.tree]);
+        let mut walk = Walk::default();
+        let mut pending = vec![snapshot.tree];
         while let Some(tree) = pending.pop() {
             if !self.intact_trees.contains(&tree) && walk.trees.insert(tree) {
                 self.visit(tree, &mut walk, &mut pending)?;
@@ -131,10 +132,8 @@ impl Walker<'_> {
                 .get_or_insert_with(|| "data is missing from its index".to_owned());
             return None;
         };
-        let (pack, end) = (
-            *entry.pack,
-            entry.location.offset.saturating_add(entry.location.length),
-        );
+        let pack = *entry.pack;
+        let end = entry.location.offset.saturating_add(entry.location.length);
         if self.sizes.get(&pack).is_none_or(|size| *size < end) {
             walk.problem
                 .get_or_insert_with(|| describe(&pack, "missing or truncated"));

@@ -44,7 +44,9 @@ impl Resource {
 
     pub async fn mount(&self) -> io::Result<()> {
         repair(&self.device()).await?;
-        let (device, point, marker) = (self.device(), self.mount_point(), self.run_dir().join("mounted"));
+        let device = self.device();
+        let point = self.mount_point();
+        let marker = self.run_dir().join("mounted");
         spawn_blocking(move || {
             fs::create_dir_all(&point)?;
             // The inode tables are zeros already, and zeroing them would punch holes into the image.
@@ -64,7 +66,8 @@ impl Resource {
     }
 
     pub async fn unmount(&self) -> io::Result<()> {
-        let (point, marker) = (self.mount_point(), self.run_dir().join("mounted"));
+        let point = self.mount_point();
+        let marker = self.run_dir().join("mounted");
         spawn_blocking(move || {
             // A deposed primary cannot sync, and the volume may not be mounted. If it stays mounted, the removal fails.
             drop(fs::File::open(&point).map(rustix::fs::syncfs));
@@ -115,7 +118,8 @@ async fn repair(device: &str) -> io::Result<()> {
 }
 
 async fn has_errors(device: &str) -> io::Result<bool> {
-    let (device, mut state) = (device.to_owned(), [0]);
+    let device = device.to_owned();
+    let mut state = [0];
     spawn_blocking(move || {
         fs::File::open(device)?.read_exact_at(&mut state, STATE_OFFSET)?;
         Ok(state[0] & HAS_ERRORS != 0)

@@ -29,7 +29,8 @@ const SEEN_RESYNC: &str = "resynced.seen";
 impl Resource {
     /// Writes the resource's file. One of the addresses must be the host's.
     pub fn configure(&self, mirror: &Mirror, [one, two]: [IpAddr; 2]) -> io::Result<()> {
-        let (dir, [metadata, image]) = (self.run_dir(), self.loops());
+        let dir = self.run_dir();
+        let [metadata, image] = self.loops();
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -70,7 +71,8 @@ impl Resource {
 
     /// Carries out an action. Before `Detach` and `Down`, the caller kills the containers.
     pub async fn execute(&self, action: Action, mirror: &Mirror, is_standby: bool) -> io::Result<()> {
-        let (minor, device) = (self.minor().to_string(), self.status()?.map(|it| it.device));
+        let minor = self.minor().to_string();
+        let device = self.status()?.map(|it| it.device);
         match action {
             Action::Attach => self.attach(mirror.size, is_standby || !mirror.has_data()).await,
             Action::Connect => {
@@ -134,10 +136,8 @@ impl Resource {
 
     async fn attach(&self, size: u64, may_create: bool) -> io::Result<()> {
         check_host().await.map_err(io::Error::other)?;
-        let (marker, image) = (
-            self.dir.join("created"),
-            tokio::fs::metadata(self.image()).await.ok(),
-        );
+        let marker = self.dir.join("created");
+        let image = tokio::fs::metadata(self.image()).await.ok();
         let is_complete =
             image.is_some() && marker.exists() && self.dir.join("metadata").exists() && !self.is_deleted();
         let existing = if is_complete { image } else { None };

@@ -76,7 +76,8 @@ impl Entry {
 impl AccessLog {
     pub(crate) fn write(&self, entry: Box<Entry>) {
         let queue = self.queue.get_or_init(|| {
-            let ((sender, receiver), dropped) = (sync_channel(MAX_QUEUED), self.dropped.clone());
+            let (sender, receiver) = sync_channel(MAX_QUEUED);
+            let dropped = self.dropped.clone();
             // Without the thread the channel is closed, and all lines count as dropped.
             drop(std::thread::Builder::new().spawn(move || write_all(&receiver, &dropped)));
             sender

@@ -180,10 +180,8 @@ impl Backend {
     }
 
     async fn connect(&self, host: &[u8]) -> io::Result<Sender> {
-        let (stream, executor) = (
-            TaskStream::connect(self.address).await?,
-            UntilGone(self.gone.clone()),
-        );
+        let stream = TaskStream::connect(self.address).await?;
+        let executor = UntilGone(self.gone.clone());
         Ok(match self.protocol {
             RouteProtocol::Http1 => Sender::Http1(http1_handshake(stream, &executor).await?),
             RouteProtocol::Https => {

@@ -142,7 +142,8 @@ impl Deadline {
 
     /// Returns when to look again, or `None` if the deadline has passed.
     fn remaining(&self) -> Option<Instant> {
-        let (at, now) = (*lock(&self.0), Instant::now());
+        let at = *lock(&self.0);
+        let now = Instant::now();
         (at > now).then(|| at.min(now + RECHECK_INTERVAL))
     }
 }

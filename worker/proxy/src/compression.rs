@@ -29,7 +29,8 @@ pub(crate) async fn encode(mut response: Response<ResponseBody>, accepted: Heade
         }
         return response.map(Either::Left);
     }
-    let (mut request, mut response) = (Request::new(()), Some(response));
+    let mut request = Request::new(());
+    let mut response = Some(response);
     request.headers_mut().insert(header::ACCEPT_ENCODING, accepted);
     let source = service_fn(move |_: Request<()>| {
         ready(Ok::<_, Infallible>(response.take().expect("there is one call")))

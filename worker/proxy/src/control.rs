@@ -115,7 +115,8 @@ impl Proxy {
         let mut problems: Vec<_> = table.pools.values().filter_map(|pool| pool.problem()).collect();
         problems.sort();
         let (unreachable_services, problems) = problems.into_iter().unzip();
-        let (mut waiting, mut request_micros) = (BTreeSet::new(), BTreeMap::new());
+        let mut waiting = BTreeSet::new();
+        let mut request_micros = BTreeMap::new();
         for ((service, ..), pool) in &table.pools {
             waiting.extend((pool.held() > 0).then(|| service.clone()));
             *request_micros.entry(service.clone()).or_default() += pool.requests.total_micros();

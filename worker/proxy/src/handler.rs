@@ -44,10 +44,8 @@ pub(crate) async fn handle(
 ) -> Result<Response<Encoded>, Infallible> {
     let (mut head, body) = request.into_parts();
     let body = ClientBody::new(body, &head.headers);
-    let (is_http1, upgraded) = (
-        head.version < Version::HTTP_2,
-        head.extensions.remove::<OnUpgrade>(),
-    );
+    let is_http1 = head.version < Version::HTTP_2;
+    let upgraded = head.extensions.remove::<OnUpgrade>();
     let mut exchange = Exchange::begin(client);
     let matched = find_target(&exchange.client.proxy.table(), &mut exchange, &mut head);
     let compresses =
@@ -154,7 +152,8 @@ async fn serve(exchange: &mut Exchange, target: &Target, mut head: Parts, body: 
         authority,
         origin,
     } = target;
-    let (spec, upgrade) = (&route.spec, headers::upgrade(&head));
+    let spec = &route.spec;
+    let upgrade = headers::upgrade(&head);
     if let Some(refusal) = limits::check(exchange, spec, origin.address, body.size_hint().lower()) {
         return Ok(refusal);
     }
@@ -284,10 +283,8 @@ fn challenge_answer(route: &HttpRoute, path: &str, config: &ProxyConfig) -> Opti
         && token
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    let (thumbprint, has_order) = (
-        &config.thumbprint,
-        config.ordering.as_ref().is_none_or(|it| it.contains(&route.host)),
-    );
+    let thumbprint = &config.thumbprint;
+    let has_order = config.ordering.as_ref().is_none_or(|it| it.contains(&route.host));
     (is_token && has_order && route.uses_acme() && !thumbprint.is_empty())
         .then(|| format!("{token}.{thumbprint}"))
 }

@@ -42,7 +42,8 @@ pub(crate) fn check(
     client: IpAddr,
     length: u64,
 ) -> Option<Response<Content>> {
-    let (options, mut wait) = (&route.options, None);
+    let options = &route.options;
+    let mut wait = None;
     let refusal = if !options.allow.is_empty() && !options.allow.iter().any(|it| it.contains(&client)) {
         Refusal(StatusCode::FORBIDDEN, "the route does not allow this address")
     } else if options.max_body.is_some_and(|limit| length > limit.0) {
@@ -72,10 +73,8 @@ impl Default for Rates {
 impl Rates {
     /// Counts a request, or returns how long the client must wait.
     fn delay(&self, route: &HttpRoute, client: IpAddr) -> Option<Duration> {
-        let (interval, burst) = (
-            route.options.rate_interval?,
-            NonZero::new(route.options.rate_burst?)?,
-        );
+        let interval = route.options.rate_interval?;
+        let burst = NonZero::new(route.options.rate_burst?)?;
         let quota = Quota::with_period(interval)?.allow_burst(burst);
         // One IPv6 client can choose among all addresses of a /64.
         let client = match client {
@@ -98,10 +97,8 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_a_busy_client_stays_limited() {
-        let (rates, route) = (
-            Rates::default(),
-            shoal_core::model::syntax::route::parse_route("a:1,rate_limit=1/h").unwrap(),
-        );
+        let rates = Rates::default();
+        let route = shoal_core::model::syntax::route::parse_route("a:1,rate_limit=1/h").unwrap();
         assert_eq!(rates.delay(&route, Ipv6Addr::LOCALHOST.into()), None);
         for number in (0_u32..).take(MAX_CLIENTS + 1000) {
             assert_eq!(rates.delay(&route, number.to_be_bytes().into()), None);

@@ -14,7 +14,8 @@ pub(crate) fn resolve_dots(path: &str) -> Cow<'_, str> {
     if !path.split('/').any(|segment| dots(segment) > 0) {
         return path.into();
     }
-    let (mut segments, mut last) = (Vec::new(), 0);
+    let mut segments = Vec::new();
+    let mut last = 0;
     for segment in path.split('/').skip(1) {
         last = dots(segment);
         match last {

@@ -171,8 +171,10 @@ impl Pool {
         host: &[u8],
         is_repeatable: bool,
     ) -> Result<Lease, Refusal> {
-        let (start, mut place) = (Instant::now(), None);
-        let (mut now, mut deadline) = (start, start + MAX_HOLD);
+        let start = Instant::now();
+        let mut place = None;
+        let mut now = start;
+        let mut deadline = start + MAX_HOLD;
         while now < deadline {
             if let Some(successor) = self.successor.get() {
                 return Box::pin(successor.lease(cookie, host, is_repeatable)).await;
@@ -206,7 +208,8 @@ impl Pool {
 
     pub(crate) fn problem(&self) -> Option<(String, String)> {
         let members = lock(&self.members);
-        let (name, port) = (&members.service.as_ref()?.name, self.port);
+        let name = &members.service.as_ref()?.name;
+        let port = self.port;
         members
             .by_cookie
             .values()
@@ -259,7 +262,8 @@ impl Pool {
     }
 
     fn new_backend(&self, service: &ServiceId, task: &RoutedTask) -> Arc<Backend> {
-        let ((address, protocol), slot) = (task.target(self.port, self.protocol), &task.slot);
+        let (address, protocol) = task.target(self.port, self.protocol);
+        let slot = &task.slot;
         let cookie = match slot {
             Slot::Replica(number) => keyed_hash(service, &number.to_string()),
             Slot::Node(node) => keyed_hash(service, node.as_str()),

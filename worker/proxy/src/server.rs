@@ -50,7 +50,8 @@ const REQUEST_TIMEOUT: &[u8] =
 
 /// Serves until the proxy has retired and its connections have ended.
 pub(crate) async fn run(proxy: Arc<Proxy>) -> io::Result<()> {
-    let (http, https) = (listener(stdio::stdin())?, listener(stdio::stdout())?);
+    let http = listener(stdio::stdin())?;
+    let https = listener(stdio::stdout())?;
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS as usize));
     let acceptor = tls::acceptor(Arc::clone(&proxy)).map_err(io::Error::other)?;
     let serving = async {
@@ -87,9 +88,11 @@ async fn accept(
     while let Ok(permit) = Arc::clone(permits).acquire_owned().await {
         match listener.accept().await {
             Ok((mut stream, peer)) => {
-                let (proxy, acceptor) = (Arc::clone(proxy), acceptor.clone());
+                let proxy = Arc::clone(proxy);
+                let acceptor = acceptor.clone();
                 tokio::spawn(async move {
-                    let (mut address, mut had_tls) = (peer.ip().to_canonical(), false);
+                    let mut address = peer.ip().to_canonical();
+                    let mut had_tls = false;
                     if proxy
                         .table()
                         .config

@@ -68,7 +68,8 @@ impl Table {
             starved: Arc::clone(&old.starved),
         };
         let old_routes: HashMap<_, _> = old.routes().map(|it| (it.spec.key(), it)).collect();
-        let (mut auth_pools, mut pages) = (HashMap::new(), HashMap::new());
+        let mut auth_pools = HashMap::new();
+        let mut pages = HashMap::new();
         let served = if table.config.omits_routes {
             &[]
         } else {

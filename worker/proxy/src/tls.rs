@@ -84,7 +84,8 @@ impl fmt::Debug for Resolver {
 }
 
 fn self_signed(host: &str) -> Result<CertifiedKey, Box<dyn Error>> {
-    let (key, mut params) = (KeyPair::generate()?, CertificateParams::new([host.to_owned()])?);
+    let key = KeyPair::generate()?;
+    let mut params = CertificateParams::new([host.to_owned()])?;
     params
         .distinguished_name
         .push(DnType::CommonName, "Shoal self-signed certificate");

@@ -37,7 +37,8 @@ pub(crate) async fn send(
     mut request: Request<RequestBody>,
 ) -> Result<Response<Content>, Refusal> {
     exchange.admission = Some(pool.admit()?);
-    let (upload, timeout) = (request.body().progress(), exchange.timeout());
+    let upload = request.body().progress();
+    let timeout = exchange.timeout();
     let has_own_timeout = exchange
         .route
         .as_ref()

@@ -40,7 +40,8 @@ pub(crate) async fn monitor(
 
 /// Measures the writable layers, logs and volumes of each service's tasks.
 async fn largest_user(runtime: &Runtime, board: &Board) -> Option<ServiceId> {
-    let (mut usage, mut volumes) = (BTreeMap::<ServiceId, u64>::new(), BTreeSet::new());
+    let mut usage = BTreeMap::<ServiceId, u64>::new();
+    let mut volumes = BTreeSet::new();
     for posted in board.all() {
         let layer = posted.task.layer().unwrap_or_else(|| posted.container.clone());
         let mut bytes = runtime.disk_usage(&posted.container, Some(&layer)).await;

@@ -24,7 +24,8 @@ const UPDATE_BYTES: usize = 6 << 20;
 pub(crate) async fn monitor(dir: PathBuf, description: watch::Sender<NodeDescription>) {
     loop {
         sleep(PROBE_INTERVAL).await;
-        let ((done, mut result), dir) = (oneshot::channel(), dir.clone());
+        let (done, mut result) = oneshot::channel();
+        let dir = dir.clone();
         // Without a thread the channel closes, and the next round tries again.
         drop(std::thread::Builder::new().spawn(move || done.send(probe(&dir))));
         let found = match timeout(FROZEN_AFTER, &mut result).await {

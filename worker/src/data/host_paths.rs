@@ -153,7 +153,8 @@ impl HostPaths {
                 drop(self.0.ledger.record(&path, None).await);
             }
         }
-        let (mut paths, mut action) = (in_use, Action::Report);
+        let mut paths = in_use;
+        let mut action = Action::Report;
         loop {
             if !paths.is_empty()
                 && let Err(error) = self.inspect(paths, action).await

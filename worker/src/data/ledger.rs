@@ -74,7 +74,8 @@ impl DataLedger {
 
     /// Fails if the data is missing. `expected` is the identity that the cluster has recorded.
     pub(crate) async fn verify(&self, name: &str, expected: Option<&DataId>) -> Result<(), LedgerError> {
-        let (location, expected) = (self.locate(name).await, expected.cloned());
+        let location = self.locate(name).await;
+        let expected = expected.cloned();
         self.run(move |ledger| {
             // A full disk must not prevent a backup.
             drop(ledger.follow(&location));
@@ -203,7 +204,9 @@ impl DataLedger {
         users: &[String],
         force: bool,
     ) -> Result<(), VolumeError> {
-        let (this, name, users) = (self.clone(), name.to_owned(), users.to_vec());
+        let this = self.clone();
+        let name = name.to_owned();
+        let users = users.to_vec();
         let removal = tokio::spawn(async move {
             this.volumes.destroy(&name, &users, force).await?;
             if let Err(error) = this.release(&name).await {

@@ -59,10 +59,8 @@ impl MirrorContext {
 }
 
 pub(crate) async fn supervise(context: Arc<MirrorContext>) {
-    let (mut agents, mut membership) = (
-        BTreeMap::<String, AbortOnDropHandle<()>>::new(),
-        context.membership.clone(),
-    );
+    let mut agents = BTreeMap::<String, AbortOnDropHandle<()>>::new();
+    let mut membership = context.membership.clone();
     loop {
         agents.retain(|_, it| !it.is_finished());
         for name in site::names(&context.runtime)

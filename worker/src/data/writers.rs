@@ -171,7 +171,8 @@ impl NamedWriter {
 
 impl Rival {
     fn conflicts(&self, mount: &WritableMount, candidate: &Writer, wanted: &WritableMount) -> bool {
-        let (target, wanted_target) = (mount.target.to_string_lossy(), wanted.target.to_string_lossy());
+        let target = mount.target.to_string_lossy();
+        let wanted_target = wanted.target.to_string_lossy();
         mount.overlaps(wanted)
             && self
                 .task

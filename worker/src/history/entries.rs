@@ -103,7 +103,8 @@ impl Entry {
 
 /// Returns the start or the end of a task's process that lies between two of its reports.
 pub(super) fn between(old: Option<&PostedReport>, new: &PostedReport) -> Vec<Entry> {
-    let (report, mut entries) = (&new.report, Vec::new());
+    let report = &new.report;
+    let mut entries = Vec::new();
     let old = old
         .map(|old| &old.report)
         .filter(|old| old.attempt == report.attempt);

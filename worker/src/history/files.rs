@@ -98,7 +98,8 @@ impl HistoryFiles {
         current: &BTreeSet<ContainerId>,
     ) -> v1::NodeHistoryResponse {
         let range = request.since.unwrap_or(i64::MIN)..=request.until.unwrap_or(i64::MAX);
-        let (mut response, mut deleted) = (v1::NodeHistoryResponse::default(), Vec::new());
+        let mut response = v1::NodeHistoryResponse::default();
+        let mut deleted = Vec::new();
         for service in request
             .services
             .iter()

@@ -40,10 +40,8 @@ fn a_chatty_or_crashing_service_evicts_only_its_own_logs() {
 #[test]
 fn a_log_is_found_until_it_expires_and_is_then_reported_as_deleted() {
     let state = tempfile::tempdir().unwrap();
-    let (files, task) = (
-        HistoryFiles::new(state.path(), LogRetention::default()),
-        assigned(1),
-    );
+    let files = HistoryFiles::new(state.path(), LogRetention::default());
+    let task = assigned(1);
     let containers = [0, 1].map(|attempt| container_of(&task.id, attempt).unwrap());
     for container in &containers {
         let dir = state.path().join("logs").join(container.as_str());
@@ -84,10 +82,8 @@ fn a_log_is_found_until_it_expires_and_is_then_reported_as_deleted() {
 #[test]
 fn entries_survive_a_torn_line_and_are_selected_by_time() {
     let state = tempfile::tempdir().unwrap();
-    let (files, service) = (
-        HistoryFiles::new(state.path(), LogRetention::default()),
-        assigned(1).service,
-    );
+    let files = HistoryFiles::new(state.path(), LogRetention::default());
+    let service = assigned(1).service;
     let path = state
         .path()
         .join("services")

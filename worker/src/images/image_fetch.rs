@@ -183,7 +183,8 @@ impl ImageFetcher {
     /// Reports the end of a fetch in the background. If the report is lost, the leader infers the outcome from
     /// the task's state.
     fn report(&self, image: &Digest, succeeded: bool) {
-        let (dial, image) = (Arc::clone(&self.dial), image.to_string());
+        let dial = Arc::clone(&self.dial);
+        let image = image.to_string();
         tokio::spawn(timeout(FIND_TIMEOUT, async move {
             if let Ok(mut client) = client(dial.as_ref()).await {
                 drop(client.finish(v1::ImageFinishRequest { image, succeeded }).await);

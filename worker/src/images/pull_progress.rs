@@ -123,7 +123,8 @@ impl PullProgress {
     fn message(&self) -> Option<String> {
         let mut parts = Vec::new();
         let sum = |part: fn(&(u64, u64)) -> u64| self.layers.values().map(part).fold(0, u64::saturating_add);
-        let (done, total) = (sum(|layer| layer.0), sum(|layer| layer.1));
+        let done = sum(|layer| layer.0);
+        let total = sum(|layer| layer.1);
         if self.committing {
             parts.push("writing it to disk".to_owned());
         } else if total >= MEGABYTE {

@@ -33,7 +33,9 @@ impl LocalService {
     ) -> Result<v1::ImagePruneResponse, Status> {
         let mut records = self.step_records(steps).await?;
         records.extend(self.mount_records().await?);
-        let (mut images, mut removed, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut images = Vec::new();
+        let mut removed = Vec::new();
+        let mut bytes = 0;
         for record in select(records, filter) {
             if let Some(image) = record.image {
                 images.push((image, record.last_use));

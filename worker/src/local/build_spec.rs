@@ -15,10 +15,8 @@ const MIN_MEMORY_BYTES: u64 = 6 << 20;
 impl LocalService {
     /// Limits a build that shares its node with other users' tasks.
     pub(super) fn confine_build(&self, options: &mut v1::ImageBuildOptions) -> Result<(), Status> {
-        let (half, wanted) = (
-            self.runtime.facts().memory / 2,
-            options.limits.as_ref().map_or(0, |it| it.memory_bytes),
-        );
+        let half = self.runtime.facts().memory / 2;
+        let wanted = options.limits.as_ref().map_or(0, |it| it.memory_bytes);
         if !options.stack.is_empty() {
             // Other builds trust a listed key without having seen its files.
             if wanted > half

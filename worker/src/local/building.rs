@@ -87,7 +87,8 @@ impl LocalService {
             context.files().await?;
         }
         if transfer.file_in_context {
-            let (directory, name) = (context.files().await?.to_owned(), spec.file.clone());
+            let directory = context.files().await?.to_owned();
+            let name = spec.file.clone();
             let read = tokio::task::spawn_blocking(move || read_context(&directory, &name)).await;
             let read = read.map_err(|error| error_status(ErrorCode::Internal, &error))?;
             spec.dockerfile = read.map_err(|error| error_status(ErrorCode::Image, &error))?;

@@ -92,7 +92,8 @@ fn mount_to_proto(mount: Mount, volumes: &Path) -> v1::ContainerMount {
 }
 
 fn task_container(posted: &PostedReport, status: Option<&ContainerStatus>) -> v1::Container {
-    let (task, report) = (&posted.task, &posted.report);
+    let task = &posted.task;
+    let report = &posted.report;
     let spec = &task.spec.container;
     let command = spec.command.iter().chain(&spec.args).flatten().cloned().collect();
     let started = status.and_then(|status| status.started_at).map(clock::to_wall);

@@ -167,8 +167,10 @@ impl BuildContext {
             Some(Request::Data(data)) => Some(data),
             Some(Request::Options(_)) | None => None,
         });
-        let (archive, images) = (SyncIoBridge::new(archive), self.images.clone());
-        let (into, claimed_key) = (files.clone(), self.key.clone());
+        let archive = SyncIoBridge::new(archive);
+        let images = self.images.clone();
+        let into = files.clone();
+        let claimed_key = self.key.clone();
         let unpack = move || {
             if !unpack_context(&images, archive, &into).map_err(context_error)? {
                 return Err(truncated());

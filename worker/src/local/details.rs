@@ -7,7 +7,8 @@ use shoal_api::v1;
 impl LocalService {
     /// Returns the details of a task's container, or `None` if this node does not know the task.
     pub(super) fn describe_container(&self, task: &str) -> Option<v1::ContainerDetailsResponse> {
-        let (board, task) = (self.board()?, task.parse().ok()?);
+        let board = self.board()?;
+        let task = task.parse().ok()?;
         let posted = board.get(&task)?;
         let files = translate::files_id(&posted.container, &posted.task);
         let paths = self.runtime.network_file_paths(&files);

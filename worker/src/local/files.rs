@@ -137,7 +137,8 @@ impl LocalService {
             "" => None,
             text => Some(parse_reference(text)?),
         };
-        let (reference, comment) = (request.reference.clone(), request.message.clone());
+        let reference = request.reference.clone();
+        let comment = request.message.clone();
         let configs = request.configs.iter().map(|json| serde_json::from_str(json));
         let configs: Result<_, _> = configs.collect();
         let spec = CommitSpec {
@@ -151,7 +152,8 @@ impl LocalService {
         };
         let service = self.clone();
         let work = async move {
-            let (events, container) = (&service.events, &target.container);
+            let events = &service.events;
+            let container = &target.container;
             let pauses = !spec.without_pause && target.is_running && !service.runtime.is_paused(container);
             if pauses {
                 service.mark_pausing(&target);

@@ -40,7 +40,8 @@ impl LocalService {
             ))
         })?;
         let socket = self.connect_to_task(&posted, port).await?;
-        let (service, (outgoing, responses)) = (self.clone(), mpsc::channel(STREAM_CHUNKS));
+        let service = self.clone();
+        let (outgoing, responses) = mpsc::channel(STREAM_CHUNKS);
         tokio::spawn(async move {
             tokio::select! {
                 // The client recognizes a failure by the early end of the stream.

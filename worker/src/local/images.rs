@@ -340,10 +340,8 @@ impl LocalService {
 
 /// Streams an image blob in chunks, starting at an offset.
 pub(crate) async fn read_blob(images: &Images, request: &v1::ImageBlobRequest) -> Result<Blob, Status> {
-    let (image, blob) = (
-        parse_digest("image", &request.image)?,
-        parse_digest("blob", &request.blob)?,
-    );
+    let image = parse_digest("image", &request.image)?;
+    let blob = parse_digest("blob", &request.blob)?;
     let file = images.open_blob(&image, &blob).await;
     let file = file.map_err(|error| error_status(lookup_code(&error), &error))?;
     let mut file = tokio::fs::File::from_std(file);

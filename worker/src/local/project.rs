@@ -54,10 +54,8 @@ impl LocalService {
             true => None,
             false => volumes.listing(&request.name).await.map_err(failed)?,
         };
-        let (listing, seeded_digest) = (
-            listing.unwrap_or_default(),
-            labels.remove(SEEDED_DIGEST_LABEL).unwrap_or_default(),
-        );
+        let listing = listing.unwrap_or_default();
+        let seeded_digest = labels.remove(SEEDED_DIGEST_LABEL).unwrap_or_default();
         let mut bytes = 0;
         let paths = listing
             .paths

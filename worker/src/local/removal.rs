@@ -110,7 +110,8 @@ impl LocalService {
             .ok_or_else(|| Malformed::new("image", "has no digest"))?;
         let worker = self.worker.borrow().clone();
         let worker = worker.ok_or_else(|| failed("this node is starting, locked or in no cluster"))?;
-        let (fetcher, progress) = (&worker.storage.image_fetcher, Progress::none());
+        let fetcher = &worker.storage.image_fetcher;
+        let progress = Progress::none();
         match fetcher
             .copy(self.runtime.images(), (&reference, digest), &progress)
             .await

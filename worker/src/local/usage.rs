@@ -61,7 +61,8 @@ pub(crate) async fn of_host(runtime: Runtime) -> Option<v1::HostUsage> {
     static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let guard = READING.lock().await;
     let read = move || {
-        let (disk, _guard) = (runtime.disk_space().ok(), guard);
+        let disk = runtime.disk_space().ok();
+        let _guard = guard;
         let (disk_used, disk_free) = disk.map(|it| (it.used, it.free)).unwrap_or_default();
         let load = std::fs::read_to_string("/proc/loadavg")
             .ok()?
@@ -172,7 +173,8 @@ impl Sampler {
                 self.board
                     .count_oom_kills(&posted.task.id, &posted.container, kills, cause);
             }
-            let (cpu_time, memory_bytes) = (stats.cpu.unwrap_or_default(), stats.memory.unwrap_or_default());
+            let cpu_time = stats.cpu.unwrap_or_default();
+            let memory_bytes = stats.memory.unwrap_or_default();
             let cpus = previous
                 .get(&posted.container)
                 .map(|(at, before)| cpu_time.saturating_sub(*before).div_duration_f32(at.elapsed()));

@@ -147,8 +147,10 @@ impl StepAddress for AddressLease {
 
 impl Drop for AddressLease {
     fn drop(&mut self) {
-        let (pool, address) = (self.pool.clone(), self.address);
-        let (attached, permit) = (self.attached.take(), self.permit.take());
+        let pool = self.pool.clone();
+        let address = self.address;
+        let attached = self.attached.take();
+        let permit = self.permit.take();
         let Ok(threads) = tokio::runtime::Handle::try_current() else {
             return;
         };

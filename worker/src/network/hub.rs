@@ -91,7 +91,8 @@ impl NetworkHub {
     where
         F: FnOnce(Desired) -> BoxFuture<'static, Result<Arc<dyn Overlay>, OpenError>>,
     {
-        let (steps, host) = (config.side.build_subnet(), config.side.host_v4());
+        let steps = config.side.build_subnet();
+        let host = config.side.host_v4();
         let mut translation = Translation::new(config.node, config.side, config.tables, config.at);
         for task in &config.failing {
             translation.set_local_state(task, Some(LocalState::Draining));
@@ -267,7 +268,8 @@ impl NetworkHub {
         match locked(&self.attaching).remove(task) {
             Some((earlier, call)) if earlier == *endpoint => call,
             _ => {
-                let (overlay, endpoint) = (Arc::clone(&self.overlay), endpoint.clone());
+                let overlay = Arc::clone(&self.overlay);
+                let endpoint = endpoint.clone();
                 Box::pin(async move { overlay.attach(endpoint).await })
             }
         }

@@ -91,7 +91,8 @@ pub(crate) fn spawn(
         sockets: config.facts.run_dir.join(DIR),
         logs: config.state_dir.join(DIR),
     };
-    let (reports, (metrics, scrapes)) = (watch::Sender::default(), mpsc::channel(1));
+    let reports = watch::Sender::default();
+    let (metrics, scrapes) = mpsc::channel(1);
     let link = ManagerLink {
         dial: Arc::clone(dial),
         role: watch::Sender::default(),
@@ -120,15 +121,14 @@ async fn supervise(
     reports: watch::Sender<v1::ProxyReport>,
     mut scrapes: mpsc::Receiver<Scrape>,
 ) {
-    let (mut processes, mut routed) = (Processes::adopt(paths).await, network.routed_services());
+    let mut processes = Processes::adopt(paths).await;
+    let mut routed = network.routed_services();
     let mut scrape: Option<Scrape> = None;
     loop {
         let services = routed.borrow_and_update().clone();
         let role = roles.borrow_and_update().clone();
-        let (error, is_needed) = (
-            processes.reconcile(&services, &role).await.err(),
-            role.needs_proxy(&services),
-        );
+        let error = processes.reconcile(&services, &role).await.err();
+        let is_needed = role.needs_proxy(&services);
         let visited = visited_ports(processes.ports(), &services, &role);
         let wishes = scrape.as_ref().map(|scrape| scrape.command.clone());
         let status = processes.update(services, role, wishes.unwrap_or_default()).await;

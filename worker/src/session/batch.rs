@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn own_tasks_and_gaps_do_not_wait_and_keep_their_order() {
-        let (now, own) = (start(), vec![TaskId::mint(&mut IdGen::from_number(1))]);
+        let now = start();
+        let own = vec![TaskId::mint(&mut IdGen::from_number(1))];
         let mut batch = loaded(now);
         assert_eq!(
             push(&mut batch, diff(28, 29, own.clone()), now),

@@ -315,7 +315,8 @@ mod tests {
 
     #[tokio::test]
     async fn progress_waits_for_a_later_report_or_its_deadline() {
-        let (board, start) = (Board::default(), Instant::now());
+        let board = Board::default();
+        let start = Instant::now();
         let mut report = posted(1, "");
         report.report.state = TaskState::Preparing;
         board.post(report.clone());

@@ -240,7 +240,8 @@ async fn joins_parts_and_resyncs_after_gap() {
         within(rig.updates.recv()).await,
         Some(AssignmentUpdate::Full { .. })
     ));
-    let (one, two) = (assigned(1).id, assigned(2).id);
+    let one = assigned(1).id;
+    let two = assigned(2).id;
     manager.send(part(Some(5), 7, &[one.as_str()], false)).await;
     manager.send(part(Some(5), 7, &[two.as_str()], true)).await;
     let Some(AssignmentUpdate::Diff { at, removed, .. }) = within(rig.updates.recv()).await else {
@@ -280,7 +281,8 @@ async fn merges_the_diffs_that_arrive_during_an_update() {
         .send(Down::ReportsTaken(v1::ReportsTaken { sequence }))
         .await;
     assert_eq!(manager.reports().await.reports.len(), 1);
-    let (mut set, mut updates) = (AssignmentSet::default(), 0);
+    let mut set = AssignmentSet::default();
+    let mut updates = 0;
     while set.at.index < 50 {
         set.apply(within(rig.updates.recv()).await.unwrap()).unwrap();
         updates += 1;

@@ -443,7 +443,8 @@ mod tests {
         let mut task = assigned(1);
         task.attachments = vec![attachment(NET, 1), attachment(INGRESS, 1)];
         let address = |text: &str| text.parse().ok();
-        let (first, other) = (address("02:00:00:00:00:01"), address("02:00:00:00:00:02"));
+        let first = address("02:00:00:00:00:01");
+        let other = address("02:00:00:00:00:02");
         let chosen = |task: &AssignedTask| [0, 1, 2].map(|link| task.mac_address(link));
         task.spec.container.mac_address = first;
         assert_eq!(chosen(&task), [first, None, None]);
@@ -492,7 +493,8 @@ mod tests {
             ..assigned(3)
         };
         let mut merged = diff(10, vec![assigned(3), assigned(4)], &[1]);
-        let (mut expected, mut set) = (initial_set(), initial_set());
+        let mut expected = initial_set();
+        let mut set = initial_set();
         expected.apply(merged.clone()).unwrap();
         for next in [diff(11, vec![stopped], &[2, 4]), diff(12, vec![assigned(1)], &[])] {
             expected.apply(next.clone()).unwrap();

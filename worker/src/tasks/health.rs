@@ -240,10 +240,8 @@ impl Health {
     }
 
     fn interval(&self, now: Instant) -> Duration {
-        let (uptime, is_starting) = (
-            now.saturating_duration_since(self.started),
-            self.verdict == HealthStatus::Starting,
-        );
+        let uptime = now.saturating_duration_since(self.started);
+        let is_starting = self.verdict == HealthStatus::Starting;
         if is_starting && self.plan.is_network() {
             (uptime / 10).clamp(MIN_NETWORK_INTERVAL, MAX_NETWORK_INTERVAL)
         } else if is_starting && uptime < self.plan.start_period {

@@ -185,7 +185,8 @@ impl<R: TaskRuntime> Supervisor<R> {
         let full = tables.prev.is_none();
         let mut next = staging::affected_by(&self.set, &update);
         let touched = next.apply(update)?;
-        let (disk, boot) = (&self.shared.disk, &self.boot);
+        let disk = &self.shared.disk;
+        let boot = &self.boot;
         let store = async |tables: &TablesDiff| {
             let stored = disk.put_assignments(&next, &touched, tables, boot).await;
             stored.inspect(|()| crash::reached("worker.assign.2-on-disk"))
@@ -322,7 +323,9 @@ impl<R: TaskRuntime> Supervisor<R> {
             tracing::debug!(task = %id, ?origin, "resuming a task");
         }
         let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
-        let (desired, hold, settings) = (task.desired, task.hold, task.live_settings());
+        let desired = task.desired;
+        let hold = task.hold;
+        let settings = task.live_settings();
         let created = last.and_then(|report| Some((report.attempt, report.created?)));
         let runner = run_task(self.shared.clone(), task, origin, created, inbox);
         let handle = self.runners.spawn(runner);
@@ -346,7 +349,8 @@ impl<R: TaskRuntime> Supervisor<R> {
 
     /// Handles the exit of a runner, and of all others that have exited by now.
     async fn runners_exited(&mut self, first: Result<(Id, TaskId), JoinError>) {
-        let (mut finished, mut panicked) = (Vec::new(), Vec::new());
+        let mut finished = Vec::new();
+        let mut panicked = Vec::new();
         let mut next = Some(first);
         while let Some(ended) = next {
             match ended {

@@ -164,7 +164,8 @@ impl TaskMachine {
     /// resource limits and networks to its container.
     pub fn change(&mut self, to: LiveSettings) -> Vec<Step> {
         let before = self.task.live_settings();
-        let (limited, linked) = (before.limits != to.limits, before.links != to.links);
+        let limited = before.limits != to.limits;
+        let linked = before.links != to.links;
         self.task.set_live_settings(to);
         self.networks_changed |= linked;
         let steps = [(limited, Step::Limit), (linked, Step::Attach)];

@@ -378,7 +378,8 @@ impl<R: TaskRuntime> TaskRunner<R> {
         let network = Arc::clone(&self.shared.network);
         let writers = Arc::clone(&self.shared.writers);
         let updates = self.updates.clone();
-        let (task, id) = (Arc::clone(&self.task), self.container.clone());
+        let task = Arc::clone(&self.task);
+        let id = self.container.clone();
         let attempt = self.machine.attempt();
         let is_cancellable = matches!(step, Step::Fetch | Step::Hooks(_));
         let handle = self.steps.spawn(async move {

@@ -130,11 +130,9 @@ impl Round<'_> {
 
     /// Copies the database with both tools, changes it, and returns the times of their final passes.
     fn change_during_move(&self, pages: u64) -> Result<[f64; 2]> {
-        let (data, moved, synced) = (
-            self.database.dir(),
-            self.dir.join("moved"),
-            self.dir.join("synced"),
-        );
+        let data = self.database.dir();
+        let moved = self.dir.join("moved");
+        let synced = self.dir.join("synced");
         let rsync = || {
             let mut command = Command::new("rsync");
             // Between two machines, rsync would send differences by default.

@@ -67,7 +67,8 @@ impl Pair<'_> {
     }
 
     fn runs(&self, report: &mut Report) -> Result<()> {
-        let (mut ours, mut ratios) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut ratios = Vec::new();
         for _ in 0..RUNS {
             let time = timed(&mut self.docker(&["run", "--rm", &self.images[0], "true"]))?;
             ours.push(time);
@@ -80,7 +81,8 @@ impl Pair<'_> {
     }
 
     fn builds(&self, report: &mut Report, name: &str, steps: &str) -> Result<()> {
-        let (mut ours, mut ratios) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut ratios = Vec::new();
         let file = self.cluster.dir.join("Dockerfile");
         let args = ["build", "--quiet", "--no-cache", "-"];
         for _ in 0..BUILDS {

@@ -17,15 +17,18 @@ const STEPS: [(&str, &[&str]); 3] = [
 ];
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
-    let (cluster, peer) = (Cluster::with_image(dist)?, Peer::find()?);
+    let cluster = Cluster::with_image(dist)?;
+    let peer = Peer::find()?;
     let image = env::var("SHOAL_BENCH_DOCKER_IMAGE").unwrap_or_else(|_| "busybox".to_owned());
-    let (ours, theirs) = (cluster.dir.join("ours.yaml"), cluster.dir.join("theirs.yaml"));
+    let ours = cluster.dir.join("ours.yaml");
+    let theirs = cluster.dir.join("theirs.yaml");
     fs::write(&ours, project("image: 'hello:1', command: [stamp]"))?;
     fs::write(
         &theirs,
         project(&format!("image: '{image}', command: [sleep, '999']")),
     )?;
-    let (mut times, mut ratios) = (STEPS.map(|_| Vec::new()), STEPS.map(|_| Vec::new()));
+    let mut times = STEPS.map(|_| Vec::new());
+    let mut ratios = STEPS.map(|_| Vec::new());
     for _ in 0..ROUNDS {
         for (index, (_, args)) in STEPS.iter().enumerate() {
             let args = [&["compose", "-p", "shoal-bench", "-f", "-"], *args].concat();

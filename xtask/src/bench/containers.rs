@@ -64,11 +64,9 @@ pub(crate) fn require_runc() -> Result<()> {
 /// Parses one round: the milliseconds of Shoal, of runc step by step, and of a single `runc run`.
 fn parse(line: &str) -> Option<Run> {
     let mut numbers = line.split(' ').map(str::parse);
-    let (ours, runc_steps, runc_run) = (
-        numbers.next()?.ok()?,
-        numbers.next()?.ok()?,
-        numbers.next()?.ok()?,
-    );
+    let ours = numbers.next()?.ok()?;
+    let runc_steps = numbers.next()?.ok()?;
+    let runc_run = numbers.next()?.ok()?;
     Some(Run {
         ours,
         runc_steps,

@@ -44,7 +44,9 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
 fn run_and_remove(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let peer = Peer::find()?;
     let image = env::var("SHOAL_BENCH_DOCKER_IMAGE").unwrap_or_else(|_| "busybox".to_owned());
-    let (mut ours, mut ratios, mut theirs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut ratios = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..RUNS {
         let mut command =
             cluster.shoal(&["run", "--rm", "--network", "bench", "shoal-example/web:1", "true"]);

@@ -33,7 +33,8 @@ pub(super) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         "sleep",
         "100000",
     ])?;
-    let (mut samples, mut times) = (Vec::new(), Vec::new());
+    let mut samples = Vec::new();
+    let mut times = Vec::new();
     for _ in 0..RUNS {
         let run = timed(cluster.shoal(&["run", "--rm", IMAGE]).args(LINES))?;
         let exec = timed(cluster.shoal(&["exec", "idle"]).args(LINES))?;

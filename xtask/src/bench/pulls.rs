@@ -51,7 +51,9 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         .as_ref()
         .map(|peer| Registry::start(&cluster, &address, Some(peer)));
     let peer_registry = peer_registry.transpose()?;
-    let (mut ours, mut theirs, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
+    let mut ratios = Vec::new();
     for _ in 0..ROUNDS {
         sync_disks()?;
         let start = Instant::now();
@@ -157,7 +159,8 @@ fn layers() -> Result<Vec<Layer>> {
         "this machine has only {total} bytes of files in {SOURCES:?}"
     );
     let mut layers = vec![Layer::default()];
-    let (mut left, mut size) = (total, 0);
+    let mut left = total;
+    let mut size = 0;
     for (path, bytes) in files {
         if size >= left / 2 && layers.len() < LAYERS {
             left -= size;
@@ -180,7 +183,8 @@ fn collect_files(dir: &Path, enough: u64, total: &mut u64, files: &mut Vec<(Path
         if *total >= enough {
             break;
         }
-        let (kind, path) = (entry.file_type()?, entry.path());
+        let kind = entry.file_type()?;
+        let path = entry.path();
         if kind.is_dir() {
             collect_files(&path, enough, total, files)?;
         } else if kind.is_file() {

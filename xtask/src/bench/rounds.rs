@@ -52,7 +52,9 @@ fn measure_workload(
     workload: fn(&Cluster, Range<usize>) -> Result<()>,
 ) -> Result<()> {
     let cluster = Cluster::with_image(dist)?;
-    let (mut done, mut heap, mut disk) = (0, Vec::new(), Vec::new());
+    let mut done = 0;
+    let mut heap = Vec::new();
+    let mut disk = Vec::new();
     for percent in CHECKPOINTS {
         let next = count * percent / 100;
         workload(&cluster, done..next).context(name.to_owned())?;

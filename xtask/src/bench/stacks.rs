@@ -28,7 +28,8 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::with_image(dist)?;
     let file = cluster.path("hundred.yaml");
     fs::write(&file, compose()?)?;
-    let (mut first, mut again) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut again = Vec::new();
     for _ in 0..ROUNDS {
         first.push(until_all_run(&cluster, &file)?);
         let deploy = ["stack", "deploy", "-q", "-c", &file, "hundred"];

@@ -24,7 +24,8 @@ const TOOLS: [&str; 3] = ["--no-deps", "ziglang==0.15.2", "cargo-zigbuild==0.24.
 
 /// Builds `shoal`, `shoald`, `shoal-net`, `shoal-docker`, `shoal-data` and `shoal-http`, and returns their directory.
 pub(super) fn build(arch: Arch, profile: &str) -> Result<PathBuf> {
-    let (dir, target_dir) = (root().join("target/zig"), root().join("target/portable"));
+    let dir = root().join("target/zig");
+    let target_dir = root().join("target/portable");
     let tools = install_tools(&dir)?;
     let mut command = cargo_like(tools.join("bin/cargo-zigbuild"));
     command

@@ -158,7 +158,8 @@ impl Builds {
             Pace::PerCore => available_parallelism()?.get(),
             Pace::Alone => 1,
         };
-        let (mut commands, mut all_tests) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut all_tests = Vec::new();
         for built in self.host_tests.iter().filter(|built| built.is_test) {
             let mut own = Vec::new();
             for test in built.tests()? {

@@ -22,7 +22,8 @@ pub(super) fn run_unless_passed(
     run: impl FnOnce() -> Result<String>,
 ) -> Result<Pass> {
     let dir = root.join("target/passed");
-    let (path, digest) = (dir.join(part), inputs.digest(root)?);
+    let path = dir.join(part);
+    let digest = inputs.digest(root)?;
     // The digest comes last, so that a truncated record matches nothing.
     if may_skip
         && let Some(skipped) = fs::read_to_string(&path)

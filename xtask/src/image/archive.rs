@@ -94,7 +94,8 @@ impl Layer {
 /// configuration.
 pub(crate) fn saved_image(reference: &str, arch: Arch, config: &Value, layers: &[Layer]) -> Result<Vec<u8>> {
     let mut archive = Layer::default();
-    let (mut ids, mut names) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut names = Vec::new();
     for layer in layers {
         let layer = layer.tar()?;
         let id = hex::encode(Sha256::digest(&layer));

@@ -113,10 +113,8 @@ impl Workload {
     pub(super) fn deploy(&mut self, hosts: &[Host], service: &str) -> Result<()> {
         deploy(&hosts[0])?;
         self.expect_no_restart(hosts)?;
-        let (mount, route) = (
-            format!("--mount=source={service},target=/data"),
-            format!("--route={service}.test:80"),
-        );
+        let mount = format!("--mount=source={service},target=/data");
+        let route = format!("--route={service}.test:80");
         hosts[0].create(
             service,
             &["--mode=global", "--network", "smooth_default", &mount, &route],
@@ -130,7 +128,8 @@ impl Workload {
 
     pub(super) fn expect_no_restart(&self, hosts: &[Host]) -> Result<()> {
         until("only the lasting containers", WAIT_TIMEOUT, || {
-            let (before, now) = (&self.containers, containers(hosts)?);
+            let before = &self.containers;
+            let now = containers(hosts)?;
             ensure!(now == *before, "the containers {before:#?} became {now:#?}");
             Ok(())
         })?;
@@ -143,7 +142,8 @@ impl Workload {
 
     /// Waits for another row, scheduled backup and run of the job.
     pub(super) fn expect_progress(hosts: &mut [Host]) -> Result<()> {
-        let (rows, backups) = (stored_rows(&hosts[0])?, hosts[0].backups("app_db")?);
+        let rows = stored_rows(&hosts[0])?;
+        let backups = hosts[0].backups("app_db")?;
         let runs = ScheduledJob::existing(hosts).executions(0)?.len();
         until("a row and a backup", WAIT_TIMEOUT * 3, || {
             let now = hosts[0].backups("app_db")?;
@@ -160,7 +160,8 @@ impl Workload {
     /// Stops the load. Fails if a request, a row or a run of the job was lost.
     pub(super) fn finish(self, hosts: &mut [Host]) -> Result<Totals> {
         let (counts, lost): (Vec<_>, Vec<_>) = self.clients.into_iter().map(Hammers::finish).unzip();
-        let (requests, lost) = (counts.iter().sum(), lost.concat());
+        let requests = counts.iter().sum();
+        let lost = lost.concat();
         ensure!(
             lost.is_empty(),
             "{} requests were lost, {requests} answered: {lost:#?}",

@@ -340,7 +340,8 @@ mod tests {
 
     #[tokio::test]
     async fn save_and_load_round_trip() {
-        let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let source_dir = tempfile::tempdir().unwrap();
+        let target_dir = tempfile::tempdir().unwrap();
         let images = open(source_dir.path()).await;
         let shared = layer("shared");
         let one = docker_save(&[shared.clone(), layer("1")], &["app:1", "app:stable"]);

@@ -78,7 +78,8 @@ impl StepFiles<'_> {
         let dir_path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
         for name in list_names(directory).on("list", &self.upper.join(path))? {
             let name = OsStr::from_bytes(name.to_bytes());
-            let (path, file_path) = (path.join(name), dir_path.join(name));
+            let path = path.join(name);
+            let file_path = dir_path.join(name);
             let display_path = self.upper.join(&path);
             if path.as_os_str().len() > MAX_PATH_BYTES {
                 return Err(DiskError::new("read", &display_path, Errno::NAMETOOLONG));

@@ -30,7 +30,8 @@ pub(crate) fn compress_image(store: &Arc<ImageStore>, image: &Digest) -> Result<
     let record = store.image_by_digest(image)?;
     let record = record.ok_or_else(|| SnapshotError::NoImage { image: image.clone() })?;
     let staging = Staging::begin(store)?;
-    let (mut layers, mut descriptors) = (Vec::new(), Vec::new());
+    let mut layers = Vec::new();
+    let mut descriptors = Vec::new();
     for layer in &record.layers {
         let blob = compressed_blob(store, &staging, layer)?;
         let path = staging

@@ -63,7 +63,8 @@ impl Images {
         };
         let mut response = self.client().get_file(parsed).await.map_err(failed)?;
         if !response.status().is_success() {
-            let (url, status) = (url.to_owned(), response.status().as_u16());
+            let url = url.to_owned();
+            let status = response.status().as_u16();
             return Err(DownloadError::Status { url, status });
         }
         let modified = response.headers().get(header::LAST_MODIFIED);
@@ -77,7 +78,8 @@ impl Images {
         // Docker also creates downloaded files with mode 0600.
         let created = options.write(true).create_new(true).mode(0o600).open(&path);
         let mut file = created.await.map_err(disk)?;
-        let (mut hasher, mut bytes) = (Sha256::new(), 0);
+        let mut hasher = Sha256::new();
+        let mut bytes = 0;
         while let Some(chunk) = next_chunk(&mut response).await.map_err(failed)? {
             bytes += chunk.len() as u64;
             if bytes > MAX_BYTES {

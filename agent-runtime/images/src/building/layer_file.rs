@@ -45,7 +45,8 @@ pub(super) fn stage<T>(
             to_hasher,
             spare,
         };
-        let (hashing, writing) = (hashing.on("write", &path)?, writing.on("write", &path)?);
+        let hashing = hashing.on("write", &path)?;
+        let writing = writing.on("write", &path)?;
         let produced = produce(&mut writer);
         writer.finish();
         let digest = hashing.join().unwrap_or_else(|panic| resume_unwind(panic));

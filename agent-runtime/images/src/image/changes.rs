@@ -137,7 +137,9 @@ fn parse_pairs(rest: &str) -> Result<Vec<(String, String)>, String> {
 
 /// Splits words as a shell does, without substitution.
 fn split_words(text: &str) -> Result<Vec<String>, String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None::<char>);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None::<char>;
     let mut chars = text.chars();
     while let Some(next) = chars.next() {
         match (quote, next) {
@@ -171,7 +173,8 @@ fn parse_ports(word: &str) -> Result<Vec<String>, String> {
     }
     let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
     let parse = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(bad);
-    let (first, last) = (parse(first)?, parse(last)?);
+    let first = parse(first)?;
+    let last = parse(last)?;
     if last < first || last - first > MAX_PORT_RANGE {
         return Err(bad());
     }
@@ -234,7 +237,8 @@ fn parse_number(text: &str) -> Result<u32, String> {
 /// Parses a Go duration such as `1m30s`, `1.5h` or `200ms`.
 fn parse_duration(text: &str) -> Result<Duration, String> {
     let bad = || format!("{text:?} is not a duration: expected for example 30s or 1m30s");
-    let (mut rest, mut sum) = (text, 0.0_f64);
+    let mut rest = text;
+    let mut sum = 0.0_f64;
     while !rest.is_empty() {
         let digits = rest
             .find(|c: char| !c.is_ascii_digit() && c != '.')

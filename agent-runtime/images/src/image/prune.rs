@@ -49,7 +49,9 @@ impl Images {
     /// # Errors
     /// Fails if the image is missing or `target` has a digest.
     pub async fn tag(&self, source: &str, target: &Reference) -> Result<(), TagError> {
-        let (store, source, target) = (Arc::clone(&self.store), source.to_owned(), target.clone());
+        let store = Arc::clone(&self.store);
+        let source = source.to_owned();
+        let target = target.clone();
         blocking(move || tag(&store, &source, &target))
             .await
             .unwrap_or(Err(TagError::Stopped))
@@ -78,11 +80,9 @@ impl Images {
     /// # Errors
     /// Fails if the metadata cannot be read.
     pub async fn lacks_tag(&self, tagged: &Reference, digest: &Digest) -> Result<bool, TagError> {
-        let (store, tagged, pinned) = (
-            Arc::clone(&self.store),
-            tagged.clone(),
-            tagged.with_digest(digest.clone()),
-        );
+        let store = Arc::clone(&self.store);
+        let pinned = tagged.with_digest(digest.clone());
+        let tagged = tagged.clone();
         let lacks =
             move || {
                 Ok(store.records.lookup_name(&tagged)?.is_none()

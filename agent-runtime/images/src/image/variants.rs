@@ -23,7 +23,8 @@ impl Images {
     /// # Errors
     /// Fails if the image is missing or its documents cannot be read.
     pub async fn platforms(&self, digest: &Digest) -> Result<Vec<ImagePlatform>, LookupError> {
-        let (store, digest) = (Arc::clone(&self.store), digest.clone());
+        let store = Arc::clone(&self.store);
+        let digest = digest.clone();
         blocking(move || stored_platforms(&store, &digest))
             .await
             .unwrap_or(Err(LookupError::Stopped))

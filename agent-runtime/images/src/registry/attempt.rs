@@ -270,7 +270,8 @@ impl ErrorResponse {
 
     /// Converts the response to an error about `name`, the requested object.
     pub(super) fn into_error(self, reference: &Reference, name: &str) -> AttemptError {
-        let (registry, name) = (reference.registry().to_owned(), name.to_owned());
+        let registry = reference.registry().to_owned();
+        let name = name.to_owned();
         let retryable = self.status == StatusCode::TOO_MANY_REQUESTS.as_u16()
             || self.status == StatusCode::REQUEST_TIMEOUT.as_u16()
             || self.status >= 500;
@@ -302,7 +303,8 @@ impl ErrorResponse {
     /// Returns the error for access that is denied to this user, or to an anonymous one.
     pub(super) fn denied(self, demand: &AuthContext<'_>, credential: Option<&Credential>) -> AttemptError {
         let reference = demand.reference;
-        let (registry, name) = (reference.registry().to_owned(), reference.familiar());
+        let registry = reference.registry().to_owned();
+        let name = reference.familiar();
         let message = match self.message.as_str() {
             "" => String::new(),
             text => format!(" ({text})"),

@@ -133,12 +133,14 @@ fn read_certificates(path: &Path) -> Result<(Vec<CertificateDer<'static>>, Strin
 /// Returns the problem if a certificate has expired or is not yet valid.
 pub(super) fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, read) = X509Certificate::from_der(certificate).ok()?;
-    let (validity, now) = (read.validity(), jiff::Timestamp::now().as_second());
+    let validity = read.validity();
+    let now = jiff::Timestamp::now().as_second();
     let day = |seconds: i64| {
         let time = jiff::Timestamp::from_second(seconds).unwrap_or_default();
         time.strftime("%Y-%m-%d").to_string()
     };
-    let (begins, ends) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let begins = validity.not_before.timestamp();
+    let ends = validity.not_after.timestamp();
     if ends < now {
         Some(format!("expired on {}", day(ends)))
     } else if begins > now {

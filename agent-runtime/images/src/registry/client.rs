@@ -131,7 +131,8 @@ impl RegistryClient {
             Ok(digest) => return Ok(digest),
             Err(failures) => failures,
         };
-        let (progress, mut failures) = (Progress::none(), 0);
+        let progress = Progress::none();
+        let mut failures = 0;
         loop {
             let attempt = match self.try_resolve(reference).await {
                 Ok(digest) => return Ok(digest),
@@ -239,7 +240,8 @@ impl RegistryClient {
 
     async fn try_manifest(&self, reference: &Reference) -> Result<RawManifest, AttemptError> {
         let response = self.request(&manifest_request(Method::GET, reference)).await?;
-        let (registry, name) = (reference.registry().to_owned(), reference.familiar());
+        let registry = reference.registry().to_owned();
+        let name = reference.familiar();
         let limit = MAX_DOCUMENT_BYTES;
         let too_large = || {
             AttemptError::permanent(RegistryError::TooLarge {
@@ -256,7 +258,8 @@ impl RegistryClient {
         let digest = Digest::of(&bytes);
         match expected {
             Some(expected) if expected != digest => {
-                let (expected, found) = (expected.to_string(), digest.to_string());
+                let expected = expected.to_string();
+                let found = digest.to_string();
                 Err(AttemptError::permanent(RegistryError::WrongDigest {
                     registry,
                     name,

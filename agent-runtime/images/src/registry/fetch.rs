@@ -162,7 +162,8 @@ impl BlobDownload<'_> {
         sender: &mpsc::Sender<Bytes>,
         state: &mut DownloadState,
     ) -> Result<AttemptOutcome, PullError> {
-        let (size, digest) = (self.descriptor.size, &self.descriptor.digest);
+        let size = self.descriptor.size;
+        let digest = &self.descriptor.digest;
         let opened = self.pull.origin.blob(&self.pull.reference, digest, state.done);
         let opened = tokio::select! {
             () = self.stop.cancelled() => return Err(PullError::Interrupted),
@@ -222,7 +223,8 @@ impl BlobDownload<'_> {
             state.done - state.reported >= PROGRESS_INTERVAL_BYTES || state.done == self.descriptor.size;
         if self.is_layer && is_due {
             state.reported = state.done;
-            let (digest, total) = (self.descriptor.digest.clone(), self.descriptor.size);
+            let digest = self.descriptor.digest.clone();
+            let total = self.descriptor.size;
             self.pull.progress.send(ImageEvent::LayerProgress {
                 digest,
                 bytes: state.done,
@@ -246,7 +248,8 @@ impl BlobDownload<'_> {
     }
 
     fn receive_error(&self, error: ReceiveError) -> PullError {
-        let (reference, digest) = (self.pull.reference.familiar(), self.descriptor.digest.clone());
+        let reference = self.pull.reference.familiar();
+        let digest = self.descriptor.digest.clone();
         match error {
             ReceiveError::Disk(source) => PullError::Disk { reference, source },
             ReceiveError::Unpack(source) => PullError::Unpack {

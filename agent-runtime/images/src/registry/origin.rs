@@ -196,7 +196,8 @@ mod tests {
 
     #[tokio::test]
     async fn copy_from_node_resumes_after_broken_connection() {
-        let (peer_dir, local_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let peer_dir = tempfile::tempdir().unwrap();
+        let local_dir = tempfile::tempdir().unwrap();
         let source = fake_peer(&peer_dir, false).await;
         let images = open(local_dir.path()).await;
         let name: Reference = "app:1".parse().unwrap();
@@ -229,7 +230,8 @@ mod tests {
 
     #[tokio::test]
     async fn copy_rejects_corrupt_or_missing_blobs() {
-        let (peer_dir, local_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let peer_dir = tempfile::tempdir().unwrap();
+        let local_dir = tempfile::tempdir().unwrap();
         let source = fake_peer(&peer_dir, true).await;
         let images = open(local_dir.path()).await;
         let name: Reference = "app:1".parse().unwrap();

@@ -62,7 +62,8 @@ impl Proxies {
             "https" => self.https.as_ref()?,
             _ => self.http.as_ref()?,
         };
-        let (host, port) = (url.host_str()?, url.port_or_known_default()?);
+        let host = url.host_str()?;
+        let port = url.port_or_known_default()?;
         let mut exceptions = self.no_proxy.split(',').map(|entry| entry.trim().to_lowercase());
         let is_direct = is_loopback(host) || exceptions.any(|entry| exempts(&entry, strip_port(host), port));
         (!is_direct).then_some(proxy)

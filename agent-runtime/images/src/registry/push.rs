@@ -59,7 +59,8 @@ pub(crate) struct Push<'a> {
 impl Push<'_> {
     /// Pushes the image with this manifest digest.
     pub(crate) async fn run(&self, image: &Digest) -> Result<(), PushError> {
-        let (store, ids) = (Arc::clone(self.store), image.clone());
+        let store = Arc::clone(self.store);
+        let ids = image.clone();
         let documents = crate::image::blocking(move || find::documents(&store, &ids)).await;
         let (_, manifest) = documents.ok_or(PushError::Interrupted)??;
         let invalid = |source| PushError::Document {
@@ -68,7 +69,8 @@ impl Push<'_> {
         };
         let Document::Manifest(parsed) = parse_document(&manifest, &image.to_string()).map_err(invalid)?
         else {
-            let (what, problem) = (image.to_string(), "it is an index".to_owned());
+            let what = image.to_string();
+            let problem = "it is an index".to_owned();
             return Err(invalid(DocumentError::Invalid {
                 document: what,
                 problem,
@@ -114,7 +116,8 @@ impl Push<'_> {
         };
         let mut failures = 0;
         loop {
-            let (store, ids) = (Arc::clone(self.store), (image.clone(), digest.clone()));
+            let store = Arc::clone(self.store);
+            let ids = (image.clone(), digest.clone());
             let opened = crate::image::blocking(move || find::open_blob(&store, &ids.0, &ids.1)).await;
             let file = opened.ok_or(PushError::Interrupted)??;
             let attempt = match self.try_blob(blob, file, is_layer).await {
@@ -138,7 +141,8 @@ impl Push<'_> {
 
     /// Makes one attempt to upload a blob. Returns false if the registry already has it.
     async fn try_blob(&self, blob: &Descriptor, file: File, is_layer: bool) -> Result<bool, AttemptError> {
-        let (digest, repository) = (&blob.digest, self.reference.repository());
+        let digest = &blob.digest;
+        let repository = self.reference.repository();
         let path = format!("{repository}/blobs/{digest}");
         match self.registry.request(&self.request(Method::HEAD, path)).await {
             Ok(_) => return Ok(false),
@@ -184,7 +188,8 @@ impl Push<'_> {
 
     /// Uploads the manifest under the reference's tag.
     async fn put_manifest(&self, manifest: &[u8], media_type: &str) -> Result<(), AttemptError> {
-        let (repository, tag) = (self.reference.repository(), self.reference.tag());
+        let repository = self.reference.repository();
+        let tag = self.reference.tag();
         let path = format!("{repository}/manifests/{}", tag.unwrap_or("latest"));
         let send = RegistryRequest {
             upload: Some(Upload::Manifest {

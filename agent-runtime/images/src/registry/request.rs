@@ -69,7 +69,8 @@ impl RegistryClient {
         if request.access != Access::Pull {
             return self.follow(request, &self.tokens).await;
         }
-        let (mut refused, mut first) = (Vec::new(), None::<AttemptError>);
+        let mut refused = Vec::new();
+        let mut first = None::<AttemptError>;
         for user in self.tokens.users() {
             match self.follow(request, user).await {
                 Err(error) if error.is_refusal() => {

@@ -177,7 +177,8 @@ fn check_events(events: &[ImageEvent], image: &OciImage, digest: &Digest, unpack
         "{events:?}"
     );
     for (index, blob) in image.blobs.iter().enumerate() {
-        let (layer, size) = (Digest::of(blob), blob.len() as u64);
+        let layer = Digest::of(blob);
+        let size = blob.len() as u64;
         let mut steps = Vec::new();
         let mut last = 0;
         for (number, event) in events.iter().enumerate() {

@@ -113,7 +113,8 @@ mod tests {
 
     #[tokio::test]
     async fn times_out_only_when_idle() {
-        let (timeout, activity) = (Duration::from_millis(2), Notify::new());
+        let timeout = Duration::from_millis(2);
+        let activity = Notify::new();
         let start = std::time::Instant::now();
         let busy = std::future::poll_fn(|context| {
             if start.elapsed() > timeout * 10 {

@@ -69,7 +69,8 @@ struct BlobBody {
 
 impl BlobBody {
     fn read_next(&self) -> JoinHandle<io::Result<Bytes>> {
-        let (file, offset) = (Arc::clone(&self.blob.file), self.sent);
+        let file = Arc::clone(&self.blob.file);
+        let offset = self.sent;
         let left = usize::try_from(self.blob.size - offset).unwrap_or(usize::MAX);
         tokio::task::spawn_blocking(move || {
             let mut chunk = vec![0; left.min(CHUNK_BYTES)];

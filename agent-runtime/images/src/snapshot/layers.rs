@@ -39,7 +39,8 @@ impl ContainerLayers {
 impl Snapshots {
     /// Returns a container's layer directories, or `None` if it has no snapshot.
     pub async fn layers(&self, container: &str) -> Result<Option<ContainerLayers>, SnapshotError> {
-        let (store, id) = (Arc::clone(&self.store), container.to_owned());
+        let store = Arc::clone(&self.store);
+        let id = container.to_owned();
         let lookup = move || {
             check_id(&id)?;
             let dir = store.containers_dir().join(id);
@@ -56,7 +57,8 @@ impl Snapshots {
 
     /// Locks the snapshot of a stopped container for mounting. Returns `None` if it has none.
     pub async fn reopen(&self, container: &str) -> Result<Option<Rootfs>, SnapshotError> {
-        let (store, id) = (Arc::clone(&self.store), container.to_owned());
+        let store = Arc::clone(&self.store);
+        let id = container.to_owned();
         let opened = move || {
             check_id(&id)?;
             let dir = store.containers_dir().join(&id);

@@ -66,7 +66,9 @@ pub(super) fn probe(stage: &StageDir) -> Result<(), ProbeError> {
     let probe = Probe { dir };
     probe.check_kernel()?;
     probe.create_layers()?;
-    let (lower, upper, work) = (dir.join("lower"), dir.join("upper"), dir.join("work"));
+    let lower = dir.join("lower");
+    let upper = dir.join("upper");
+    let work = dir.join("work");
     let lowers = [dir.join("middle"), lower];
     let mounted = view::mount_overlay(&lowers, Some((&upper, &work)), false);
     let root =

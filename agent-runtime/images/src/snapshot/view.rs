@@ -172,7 +172,8 @@ mod tests {
         }
         std::fs::create_dir(path("work")).expect("mkdir");
         let lowers = [path("one"), path("two:,\\")];
-        let (upper, work) = (path("upper"), path("work"));
+        let upper = path("upper");
+        let work = path("work");
         for (writable, read_only) in [(None, true), (Some((upper.as_path(), work.as_path())), false)] {
             let view = mount_legacy(&lowers, writable, read_only).expect("mount");
             for (file, seen) in [("first", true), ("second", true), ("third", writable.is_some())] {

@@ -258,7 +258,8 @@ impl<'a> EntryWriter<'a> {
         let mut file_at_end = file;
         let whole = map.segments.len() == 1 && map.segments[0] == (0, map.real_size);
         for (offset, length) in &map.segments {
-            let (mut at, end) = (*offset, offset + length);
+            let mut at = *offset;
+            let end = offset + length;
             while at < end {
                 let want = usize::try_from(end - at)
                     .unwrap_or(usize::MAX)
@@ -396,7 +397,8 @@ impl<'a> EntryWriter<'a> {
     }
 
     fn owner_error(&self, item: &Item, errno: Errno) -> UnpackError {
-        let (uid, gid) = (item.meta.uid, item.meta.gid);
+        let uid = item.meta.uid;
+        let gid = item.meta.gid;
         match errno {
             Errno::INVAL if is_rootless() => self.entry_error(item, EntryProblem::UnmappedOwner { uid, gid }),
             _ => self.disk_error("set the owner of", &item.path, errno),

@@ -44,7 +44,8 @@ impl PaxRecords {
             let record = &bytes[space + 1..length - 1];
             bytes = &bytes[length..];
             let equals = record.iter().position(|byte| *byte == b'=').ok_or(BAD)?;
-            let (key, value) = (&record[..equals], &record[equals + 1..]);
+            let key = &record[..equals];
+            let value = &record[equals + 1..];
             match key {
                 b"GNU.sparse.offset" => offset = Some(parse_number(value)?),
                 b"GNU.sparse.numbytes" => {

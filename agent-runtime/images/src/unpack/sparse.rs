@@ -21,7 +21,8 @@ pub(crate) struct SparseMap {
 impl SparseMap {
     /// Validates the segments against `real_size` and the `data` bytes that follow.
     pub(crate) fn checked(segments: Vec<Segment>, real_size: u64, data: u64) -> Result<Self, &'static str> {
-        let (mut end, mut sum) = (0_u64, 0_u64);
+        let mut end = 0_u64;
+        let mut sum = 0_u64;
         for (offset, length) in &segments {
             if *offset < end {
                 return Err("sparse segments overlap or are out of order");

@@ -88,7 +88,9 @@ impl<R: Read> TarStream<R> {
 
     /// Returns the next entry, skipping the rest of the current one.
     pub(crate) fn next_entry(&mut self) -> Result<Option<TarEntry>, TarError> {
-        let (mut long_path, mut long_link, mut pax) = (None, None, None);
+        let mut long_path = None;
+        let mut long_link = None;
+        let mut pax = None;
         loop {
             let Some(header) = self.next_header()? else {
                 if long_path.is_some() || long_link.is_some() || pax.is_some() {

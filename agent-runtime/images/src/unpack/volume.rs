@@ -35,7 +35,8 @@ pub fn unpack_volume(reader: impl Read, dest: &Path) -> Result<(), UnpackError> 
     let root = open_directory(rustix::fs::CWD, dest).on("open", dest)?;
     let mut writer = EntryWriter::new(root, (Path::new("."), dest), LIMITS);
     let mut stream = TarStream::new(decompressed(reader)?);
-    let (mut entries, mut deferred) = (0, Vec::new());
+    let mut entries = 0;
+    let mut deferred = Vec::new();
     while let Some(entry) = stream.next_entry()? {
         entries += 1;
         if entries > LIMITS.entries {
@@ -77,7 +78,8 @@ fn check_end(stream: TarStream<impl Read>, entries: u64) -> Result<(), TarError>
     if !stream.has_end_marker() {
         return Err(TarError::Truncated { offset });
     }
-    let (mut rest, mut padding) = (stream.into_reader().take(MAX_PADDING_BYTES), Vec::new());
+    let mut rest = stream.into_reader().take(MAX_PADDING_BYTES);
+    let mut padding = Vec::new();
     match rest.read_to_end(&mut padding) {
         Ok(_) => {}
         // When BSD tar writes to a pipe, it pads the compressed stream. The checksum precedes the padding.

@@ -165,7 +165,8 @@ impl Shim {
 
     pub(super) fn read_container_reports(&mut self) {
         let Some(reports) = &mut self.reports else { return };
-        let (lines, ended) = (reports.read(), reports.eof());
+        let lines = reports.read();
+        let ended = reports.eof();
         for line in lines {
             match line {
                 Report::Process { pid } if matches!(self.phase, Phase::Creating) => self.on_created(pid),

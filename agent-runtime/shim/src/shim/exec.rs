@@ -204,10 +204,8 @@ impl Shim {
         match sys::kill(pid, signal) {
             Ok(()) => self.reply(id, &Reply::Done),
             Err(error) => {
-                let (code, message) = (
-                    error.raw_os_error().unwrap_or(0),
-                    format!("signal {signal}: {error}"),
-                );
+                let code = error.raw_os_error().unwrap_or(0);
+                let message = format!("signal {signal}: {error}");
                 self.reply(
                     id,
                     &Reply::Failed {

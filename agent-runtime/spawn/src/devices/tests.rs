@@ -45,7 +45,8 @@ fn run(program: &[u64], context: [u32; 3]) -> u64 {
     let mut at = 0_usize;
     loop {
         let bytes = program[at].to_ne_bytes();
-        let (destination, source) = (usize::from(bytes[1] & 15), usize::from(bytes[1] >> 4));
+        let destination = usize::from(bytes[1] & 15);
+        let source = usize::from(bytes[1] >> 4);
         let offset = i16::from_ne_bytes([bytes[2], bytes[3]]);
         let immediate = u32::from_ne_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]);
         at += 1;
@@ -66,8 +67,11 @@ fn run(program: &[u64], context: [u32; 3]) -> u64 {
 #[test]
 fn program_matches_rules() {
     let program = compile(&docker_like()).unwrap();
-    let (block, character) = (1_u32, 2_u32);
-    let (m, r, w) = (1_u32, 2_u32, 4_u32);
+    let block = 1_u32;
+    let character = 2_u32;
+    let m = 1_u32;
+    let r = 2_u32;
+    let w = 4_u32;
     for (kind, access, major, minor, allowed) in [
         (character, r | w, 1, 3, 1),
         (character, r, 1, 4, 0),
@@ -93,7 +97,9 @@ fn program_matches_rules() {
 #[test]
 fn default_rules_allow_terminals_and_mknod() {
     let program = compile(&with_defaults(&docker_like()[..1])).unwrap();
-    let (m, r, w) = (1_u32, 2_u32, 4_u32);
+    let m = 1_u32;
+    let r = 2_u32;
+    let w = 4_u32;
     assert_eq!(run(&program, [(r | w) << 16 | 2, 136, 0]), 1);
     assert_eq!(run(&program, [m << 16 | 1, 8, 0]), 1);
     assert_eq!(run(&program, [r << 16 | 1, 8, 0]), 0);

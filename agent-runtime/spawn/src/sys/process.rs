@@ -327,7 +327,8 @@ impl Program {
         let pointers = |strings: &[CString]| -> Vec<*const libc::c_char> {
             strings.iter().map(|w| w.as_ptr()).chain([ptr::null()]).collect()
         };
-        let (arguments, environment) = (pointers(&self.arguments), pointers(&self.environment));
+        let arguments = pointers(&self.arguments);
+        let environment = pointers(&self.environment);
         let start = Instant::now();
         loop {
             // SAFETY: both arrays are null-terminated and point to strings owned by `self`.

@@ -93,7 +93,8 @@ pub(super) fn sparse_data(file: File, size: u64) -> io::Result<(u64, impl Read)>
         Err(Errno::NXIO) => Ok(size),
         found => found.map(|offset| offset.min(size)),
     };
-    let (mut segments, mut end) = (VecDeque::new(), 0);
+    let mut segments = VecDeque::new();
+    let mut end = 0;
     while end < size {
         let start = find(SeekFrom::Data(end))?;
         end = if segments.len() < MAX_SEGMENTS {

@@ -36,7 +36,8 @@ impl DataPlace {
         let top = open_directory(rustix::fs::CWD, copy).on("open", copy)?;
         let previous = previous.and_then(|dir| dir.metadata().ok());
         if let Some(previous) = &previous {
-            let (uid, gid) = (Uid::from_raw(previous.uid()), Gid::from_raw(previous.gid()));
+            let uid = Uid::from_raw(previous.uid());
+            let gid = Gid::from_raw(previous.gid());
             rustix::fs::fchown(&top, Some(uid), Some(gid)).on("set the owner of", copy)?;
         }
         let mode = previous.map_or(0o755, |previous| previous.permissions().mode());
@@ -64,7 +65,8 @@ mod tests {
     #[test]
     fn attributes_survive_a_round_trip() {
         let root = tempfile::tempdir().unwrap();
-        let (from, to) = (root.path().join("from"), root.path().join("to"));
+        let from = root.path().join("from");
+        let to = root.path().join("to");
         fs::create_dir_all(from.join(RESERVED_DIR)).unwrap();
         fs::write(from.join("file"), "rows").unwrap();
         fs::hard_link(from.join("file"), from.join("same")).unwrap();

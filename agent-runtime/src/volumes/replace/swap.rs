@@ -106,7 +106,8 @@ impl Swap {
     }
 
     fn replace_whole(&mut self, copy: &StagedCopy) -> Result<(), DiskError> {
-        let (dir, data) = (copy.base.join(&copy.dir), copy.data());
+        let dir = copy.base.join(&copy.dir);
+        let data = copy.data();
         let staged = match copy.destination.place {
             DataPlace::Volume(_) => dir.clone(),
             DataPlace::Folder(_) => dir.join(DATA),
@@ -129,7 +130,8 @@ impl Swap {
     }
 
     fn replace_entries(&mut self, copy: &StagedCopy) -> Result<(), DiskError> {
-        let (path, dir) = (&copy.path, self.pin(&copy.base, &copy.dir, false)?);
+        let path = &copy.path;
+        let dir = self.pin(&copy.base, &copy.dir, false)?;
         let is_staged = exists(&dir.join(DATA))?;
         if !is_staged && !exists(&dir.join(ENTERING))? {
             return Ok(());
@@ -155,7 +157,8 @@ impl Swap {
     }
 
     fn replace_part(&mut self, copy: &StagedCopy, part: &Path) -> Result<(), DiskError> {
-        let (data, dir) = (copy.data(), self.pin(&copy.base, &copy.dir, false)?);
+        let data = copy.data();
+        let dir = self.pin(&copy.base, &copy.dir, false)?;
         let mut path = PathBuf::new();
         for name in part {
             let parent = path.clone();
@@ -220,7 +223,8 @@ impl Swap {
 
     fn move_entries(&mut self, from: &Path, to: &Path) -> Result<(), DiskError> {
         for name in contents(from)? {
-            let (from, to) = (from.join(&name), to.join(&name));
+            let from = from.join(&name);
+            let to = to.join(&name);
             rename(&from, &to)?;
             self.renamed.push((from, to));
         }

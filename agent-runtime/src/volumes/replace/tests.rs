@@ -87,7 +87,8 @@ fn write(dir: &Path, files: &[&str]) {
 fn read(dir: &Path) -> Vec<String> {
     let mut files = Vec::new();
     for name in folder::contents(dir).unwrap() {
-        let (path, name) = (dir.join(&name), name.display());
+        let path = dir.join(&name);
+        let name = name.display();
         match fs::read_to_string(&path) {
             Ok(text) => files.push(format!("{name}={text}")),
             Err(_) => files.extend(read(&path).iter().map(|file| format!("{name}/{file}"))),
@@ -159,7 +160,8 @@ async fn files_are_not_replaced_unasked() {
 async fn one_path_is_not_restored_through_a_symlink() {
     for kind in KINDS {
         let it = Fixture::new(kind, Some("a/b"), true).await;
-        let (link, outside) = (it.copy.data().join("a"), it.root.path().join("outside"));
+        let link = it.copy.data().join("a");
+        let outside = it.root.path().join("outside");
         fs::rename(&link, &outside).unwrap();
         std::os::unix::fs::symlink(&outside, link).unwrap();
         assert!(it.volumes.seal("op").await.is_err() && it.install().await.is_err());

@@ -62,8 +62,10 @@ impl Files {
 
     fn read(dir: &Path, mount_points: &BTreeSet<PathBuf>) -> io::Result<Option<Self>> {
         let root = open_directory(CWD, dir)?;
-        let (mut files, mut pending) = (Self::default(), vec![PathBuf::new()]);
-        let (mut bytes, mut entries) = (0_u64, 0);
+        let mut files = Self::default();
+        let mut pending = vec![PathBuf::new()];
+        let mut bytes = 0_u64;
+        let mut entries = 0;
         while let Some(parent) = pending.pop() {
             let Some(dir) = open_subdir(&root, &parent).map_err(io::Error::other)? else {
                 return Ok(None);

@@ -22,7 +22,8 @@ pub(super) fn replace(
     (data, old): (&Path, &Files),
     pinned: &[PathBuf],
 ) -> io::Result<()> {
-    let (from, to) = (open_directory(CWD, staging)?, open_directory(CWD, data)?);
+    let from = open_directory(CWD, staging)?;
+    let to = open_directory(CWD, data)?;
     for path in old.0.keys().filter(|path| !new.0.contains_key(*path)) {
         unlink(&to, path, AtFlags::empty())?;
         for dir in path.ancestors().skip(1) {

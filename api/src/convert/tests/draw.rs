@@ -583,7 +583,8 @@ impl ValueGen {
     }
 
     fn service_spec(&mut self) -> ServiceSpec {
-        let (replicas, concurrent) = (self.number_u32(), self.number_u32());
+        let replicas = self.number_u32();
+        let concurrent = self.number_u32();
         let job = Mode::ReplicatedJob {
             completions: replicas,
             concurrent,

@@ -107,7 +107,8 @@ impl Released {
 
 #[test]
 fn the_last_release_can_store_every_object_that_passes_the_checks() {
-    let (released, pool) = (Released::load(), DescriptorPool::decode(v1::DESCRIPTORS).unwrap());
+    let released = Released::load();
+    let pool = DescriptorPool::decode(v1::DESCRIPTORS).unwrap();
     let descriptor = pool.get_message_by_name("shoal.v1.Object").unwrap();
     let encode = |object| {
         let bytes = v1::Object::from(object).encode_to_vec();

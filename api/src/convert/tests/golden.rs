@@ -104,7 +104,8 @@ fn describe_enum(lines: &mut Vec<String>, scope: &str, item: &EnumDescriptorProt
 fn describe_message(lines: &mut Vec<String>, scope: &str, message: &DescriptorProto) {
     let scope = format!("{scope}{}.", message.name());
     for field in &message.field {
-        let (name, number) = (field.name(), field.number());
+        let name = field.name();
+        let number = field.number();
         let oneof = field.oneof_index.map_or("", |_| " oneof");
         let kind = format!("{:?} {:?}{}", field.label(), field.r#type(), field.type_name());
         lines.push(format!("field {scope}{name} = {number} {kind}{oneof}"));

@@ -48,7 +48,8 @@ impl StdinInput {
                 "a Dockerfile or an archive is not read from a terminal: redirect one, or name a directory",
             ));
         }
-        let (mut input, mut head) = (io::stdin().lock(), Vec::new());
+        let mut input = io::stdin().lock();
+        let mut head = Vec::new();
         let read = input.by_ref().take(HEADER_BYTES).read_to_end(&mut head);
         read.context("cannot read standard input")?;
         if is_archive(&head) {
@@ -145,7 +146,8 @@ impl ContextSource {
 impl Context {
     /// Returns the cache key, which depends on contents and modes but not on timestamps.
     fn key(&self) -> Result<Key> {
-        let (mut entries, mut listed) = (Entries::default(), Vec::new());
+        let mut entries = Entries::default();
+        let mut listed = Vec::new();
         self.walk("", &mut |path, full_path, metadata| {
             listed.extend(entries.describe((path, full_path), metadata)?);
             Ok(())

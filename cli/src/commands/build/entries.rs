@@ -129,7 +129,8 @@ fn shared_inode(_metadata: &Metadata) -> Option<(u64, u64)> {
 #[cfg(target_os = "linux")]
 fn node(metadata: &Metadata) -> Option<FileContent> {
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
-    let (kind, device) = (metadata.file_type(), metadata.rdev());
+    let kind = metadata.file_type();
+    let device = metadata.rdev();
     if kind.is_fifo() {
         return Some(FileContent::Fifo);
     }

@@ -16,7 +16,10 @@ pub(super) fn read(given: &[String]) -> Result<Vec<v1::ImageBuildSecret>> {
 }
 
 fn load_secret(text: &str) -> Result<v1::ImageBuildSecret> {
-    let (mut id, mut source, mut variable, mut kind) = ("", "", "", "");
+    let mut id = "";
+    let mut source = "";
+    let mut variable = "";
+    let mut kind = "";
     for field in text.split(',') {
         let (key, value) = field.split_once('=').unwrap_or((field, ""));
         match key {

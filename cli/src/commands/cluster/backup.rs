@@ -83,7 +83,8 @@ async fn write_file(connection: &Connection, request: v1::ExportClusterRequest, 
     let temporary = temporary.prefix(".shoal-backup-").tempfile_in(dir);
     let mut temporary = temporary.with_context(cannot_write)?;
     let response = connection.cluster_backups().export(request).await;
-    let (mut parts, mut size) = (response.map_err(rpc_error)?.into_inner(), 0);
+    let mut parts = response.map_err(rpc_error)?.into_inner();
+    let mut size = 0;
     let summary = loop {
         match parts.message().await.map_err(rpc_error)?.and_then(|it| it.part) {
             Some(Part::Data(data)) => {
@@ -103,7 +104,8 @@ async fn write_file(connection: &Connection, request: v1::ExportClusterRequest, 
         let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
         synced.with_context(cannot_write)?;
     }
-    let (size, images) = (human_size(size), report(&summary));
+    let size = human_size(size);
+    let images = report(&summary);
     print(&format!(
         "The cluster's backup is in {}: {size}, {images}.\n",
         path.display()

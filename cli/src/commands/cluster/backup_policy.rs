@@ -70,7 +70,8 @@ impl BackupPolicyArgs {
 
 /// Returns the lines about the hold and the backups. Those that do not apply are empty.
 pub(super) fn rows(spec: &ClusterSpec, status: &ClusterStatus) -> Vec<(&'static str, String)> {
-    let (backup, now) = (&status.backup, now());
+    let backup = &status.backup;
+    let now = now();
     let hold = status.hold.map(|hold| {
         let time = rfc3339(hold.backup_time);
         format!("restored from a backup of {time}; no task starts or ends until `shoal cluster resume`")

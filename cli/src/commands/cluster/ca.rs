@@ -140,7 +140,8 @@ fn context_to_renew(client: &Client) -> Result<Option<String>> {
 }
 
 async fn follow(client: &Client, context: Option<&str>, root: [u8; 32]) -> Result<v1::RootStatus> {
-    let (mut shown, mut progressed) = (String::new(), Instant::now());
+    let mut shown = String::new();
+    let mut progressed = Instant::now();
     loop {
         let result = status(client).await;
         if let Some(name) = context

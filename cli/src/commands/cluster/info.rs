@@ -169,7 +169,8 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
         true => format!("live {life}"),
         false => format!("signed by {}", urls.join(", ")),
     };
-    let (interval, kept) = (settings.snapshot_interval, settings.max_snapshots.max(1));
+    let interval = settings.snapshot_interval;
+    let kept = settings.max_snapshots.max(1);
     let autolock = if settings.autolock { "on" } else { "" };
     let legacy = if settings.legacy_admins { "accepted" } else { "" };
     let rotation = cluster_status(cluster)?.trust.rotation.map(|it| {

@@ -73,7 +73,8 @@ pub(crate) async fn run(client: &Client, args: RestoreArgs) -> Result<()> {
         availability: args.availability.to_proto().into(),
         external_cas: args.external_ca,
     };
-    let (path, mut file) = (Path::new(&args.source), None);
+    let path = Path::new(&args.source);
+    let mut file = None;
     let cannot_read = || format!("cannot read {}", path.display());
     if args.source.contains("://") {
         options.store = Some(args.location.location(&args.source)?.into());

@@ -199,7 +199,8 @@ impl Server {
 
     /// Sends `count` datagrams to a port of each address. Returns how many this server has got for ports without a listener.
     pub(crate) async fn send_datagrams(&self, port: u16, count: u64, addresses: &[&str]) -> Result<u64> {
-        let (port, count) = (port.to_string(), count.to_string());
+        let port = port.to_string();
+        let count = count.to_string();
         let args = [&[port.as_str(), &count], addresses].concat();
         Ok(self
             .run(include_str!("servers/datagrams.sh"), &args)
@@ -256,7 +257,8 @@ impl Server {
             .take()
             .zip(child.stdout.take())
             .context("ssh has no pipes")?;
-        let (mut stdout, mut text) = (BufReader::new(stdout), Vec::new());
+        let mut stdout = BufReader::new(stdout);
+        let mut text = Vec::new();
         // A script that stops reading fails with a better message, and one that needs all input verifies it.
         drop(stdin.write_all(password.as_bytes()).await);
         // sudo-rs swallows whatever arrives together with the password.

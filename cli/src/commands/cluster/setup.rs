@@ -331,7 +331,8 @@ async fn connect(server: &Server) -> Result<Connection> {
 }
 
 async fn create(name: &str, pools: &PoolArgs, first: &Newcomer<'_>) -> Result<Client> {
-    let (connection, place) = (connect(first.server).await?, &first.server.destination);
+    let connection = connect(first.server).await?;
+    let place = &first.server.destination;
     // Saved first, because it is how a repeated command recognises this cluster as its own.
     let context = Context {
         host: format!("ssh://{place}"),

@@ -184,7 +184,8 @@ impl<'a> Cluster<'a> {
     async fn find(servers: &'a [Server]) -> Result<Self> {
         for manager in servers {
             let Ok(nodes) = nodes(manager).await else { continue };
-            let (info, mut unlock_key) = (info(manager).await?, None);
+            let info = info(manager).await?;
+            let mut unlock_key = None;
             if info["Spec"]["AutoLockManagers"] == true {
                 unlock_key = Some(manager.run("shoal cluster unlock-key -q", &[]).await?);
             }

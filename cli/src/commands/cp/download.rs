@@ -91,7 +91,8 @@ fn unpack(archive: ArchiveReader, directory: &str, preserve_owners: bool) -> Res
     let mut archive = Archive::new(archive);
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(preserve_owners);
-    let (mut bytes, mut directories) = (0, Vec::new());
+    let mut bytes = 0;
+    let mut directories = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry.context("the archive is truncated")?;
         bytes += entry.size();

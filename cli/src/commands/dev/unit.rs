@@ -99,7 +99,8 @@ fn unit_file() -> Result<PathBuf> {
 }
 
 fn unit_text(program: &OsStr, dirs: &DevDirs, flags: &[String]) -> Result<String> {
-    let (program, dirs) = (quote(program)?, dir_flags(dirs)?);
+    let program = quote(program)?;
+    let dirs = dir_flags(dirs)?;
     let flags: Result<Vec<_>> = flags.iter().map(|flag| quote(flag.as_ref())).collect();
     let flags = flags?.join(" ");
     Ok(format!(

@@ -124,7 +124,8 @@ impl<'a> StackLogs<'a> {
 
     /// Prints the lines that exist and have not been printed, sorted by time.
     pub(crate) async fn print(&self) -> Result<()> {
-        let (mut all, mut bytes) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut bytes = 0;
         for service in self.services().await? {
             let mut request = self.request(&service);
             request.options.get_or_insert_default().follow = false;
@@ -177,7 +178,8 @@ impl<'a> StackLogs<'a> {
     /// Prints all lines until the services are gone or, if it `waits`, until it is cancelled.
     async fn follow(&self, waits: bool) -> Result<()> {
         self.print().await?;
-        let (mut known, mut streams) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut known = BTreeSet::new();
+        let mut streams = FuturesUnordered::new();
         let first = self.services().await?;
         loop {
             // The streams report a lost connection.

@@ -50,7 +50,8 @@ pub(crate) async fn list_networks(connection: &Connection) -> Result<Vec<Summary
 }
 
 fn matches(summary: &Summary, key: &str, value: &str) -> bool {
-    let (network, spec) = (&summary.network, &summary.network.spec);
+    let network = &summary.network;
+    let spec = &summary.network.spec;
     let driver = spec.driver;
     match key {
         "dangling" => summary.is_unused() == (value == "true" || value == "1"),

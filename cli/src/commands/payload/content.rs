@@ -82,8 +82,10 @@ mod tests {
             std::fs::write(&path, vec![b'x'; bytes]).unwrap();
             path.display().to_string()
         };
-        let (exact, over) = (file("exact", 500 << 10), file("over", (500 << 10) + 1));
-        let (full, more) = (file("full", 1000 << 10), file("more", (1000 << 10) + 1));
+        let exact = file("exact", 500 << 10);
+        let over = file("over", (500 << 10) + 1);
+        let full = file("full", 1000 << 10);
+        let more = file("more", (1000 << 10) + 1);
         let missing = dir.path().join("missing").display().to_string();
         let local_env = |name: &str| (name == "TOKEN").then(|| "abc".into());
         for (kind, source, expect) in [

@@ -47,7 +47,8 @@ pub(crate) struct CreateArgs {
 
 pub(crate) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
     let wait = args.wait;
-    let (no_resolve_image, with_registry_auth) = (args.no_resolve_image, args.with_registry_auth);
+    let no_resolve_image = args.no_resolve_image;
+    let with_registry_auth = args.with_registry_auth;
     let local_env = |name: &str| std::env::var(name).ok();
     if let Some(text) = args.flags.log.note() {
         note(&text);

@@ -54,7 +54,8 @@ pub(crate) struct RunArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: RunArgs) -> Result<()> {
-    let (connection, detach) = (client.connect().await.map_err(not_run)?, args.detach);
+    let connection = client.connect().await.map_err(not_run)?;
+    let detach = args.detach;
     let tty = !detach && !args.no_tty && stdin_is_terminal() && stdout_is_terminal();
     let id = Box::pin(create(client, &connection, args, tty))
         .await

@@ -79,7 +79,8 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     }
     let connection = client.connect().await?;
     let local_env = |name: &str| std::env::var(name).ok();
-    let (mut id, mut warnings) = (String::new(), Vec::new());
+    let mut id = String::new();
+    let mut warnings = Vec::new();
     let response = Box::pin(retry_on_conflict(async || {
         let current = get_service(&connection, &args.service).await?;
         id = current.id.to_string();

@@ -109,7 +109,8 @@ async fn run_builds(
             .map(|(service, build)| (short_name(&build.image), service.as_str())),
     );
     let builder_of = |image: &str| builders.get(short_name(image)).copied();
-    let (mut sources, mut bases) = (BTreeMap::new(), BTreeMap::new());
+    let mut sources = BTreeMap::new();
+    let mut bases = BTreeMap::new();
     for (service, build) in &builds {
         let images = source_images(build, stack)
             .with_context(|| format!("the image of service {service} was not built"))?;
@@ -130,7 +131,8 @@ async fn run_builds(
     });
     let mut built = BTreeMap::<String, BuiltImage>::new();
     for service in order::sort(&bases, &depends_on.collect()) {
-        let (mut build, mut options) = (builds[service].clone(), options.clone());
+        let mut build = builds[service].clone();
+        let mut options = options.clone();
         for (name, image) in &sources[service] {
             // Another deploy may move the tag of an image that this one has built.
             let base = builder_of(image).and_then(|other| built.get(&builds[other].image));
@@ -388,7 +390,8 @@ async fn is_provided(
     never_pulled: &BTreeSet<String>,
     omissions: &mut Omissions,
 ) -> Result<bool> {
-    let (image, has_sources) = (&build.image, has_sources(build));
+    let image = &build.image;
+    let has_sources = has_sources(build);
     match local_image(connection, image).await? {
         Some(found) if has_sources && found.labels.contains_key(BUILT_LABEL) => return Ok(false),
         Some(_) => {}

@@ -165,7 +165,8 @@ impl ComposeCommandArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: ComposeCommandArgs) -> Result<()> {
-    let (project, conventions) = (&args.project, Conventions::Compose);
+    let project = &args.project;
+    let conventions = Conventions::Compose;
     if args.dry_run && !matches!(args.command, ComposeCommand::Up(_)) {
         return Err(usage("--dry-run works only with `up`"));
     }

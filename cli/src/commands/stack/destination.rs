@@ -63,7 +63,8 @@ pub(super) struct Opening {
 
 impl Destination {
     pub(super) async fn find(client: &Client, args: &ProjectArgs, opening: Opening) -> Result<Self> {
-        let (compose, host) = (args.compose(), &client.host);
+        let compose = args.compose();
+        let host = &client.host;
         let has_files = compose.name.is_none()
             || !compose.files.is_empty()
             || compose.project_directory.is_some()
@@ -163,7 +164,8 @@ impl Destination {
     }
 
     async fn check_folder(&self) -> Result<()> {
-        let (services, own) = (self.services().await?, self.project.as_ref());
+        let services = self.services().await?;
+        let own = self.project.as_ref();
         let mut folders = services
             .iter()
             .filter_map(|service| service.spec.labels.get(FOLDER_LABEL));

@@ -76,7 +76,8 @@ fn parse_name(text: &str) -> Result<String, &'static str> {
 }
 
 pub(crate) async fn run(client: &Client, args: ImportArgs) -> Result<()> {
-    let (connection, name) = (client.connect().await?, &args.name);
+    let connection = client.connect().await?;
+    let name = &args.name;
     let engines = Engine::open_all(client, &connection, args.servers.clone()).await?;
     let client = Client::over(connection.clone());
     let services = services_of(&connection, name).await?;
@@ -188,7 +189,8 @@ impl<'a> Import<'a> {
             volumes::copy(&copies).await?;
             self.deploy(&connection).await
         };
-        let (result, name) = (Box::pin(transfer).await, &self.spec.name);
+        let result = Box::pin(transfer).await;
+        let name = &self.spec.name;
         let services = services_of(&connection, name).await?;
         if services.is_empty() {
             note_line("Starting Docker's services again");

@@ -153,7 +153,8 @@ async fn running_containers(connection: &Connection, stack: &str) -> Result<BTre
     let mut containers = BTreeMap::new();
     for summary in services {
         let summary = service_summary(summary)?;
-        let (prefix, spec) = (format!("{}_", summary.stack), summary.service.spec);
+        let prefix = format!("{}_", summary.stack);
+        let spec = summary.service.spec;
         if let Some(name) = spec.name.strip_prefix(&prefix) {
             containers.insert(name.to_owned(), spec.task.container);
         }

@@ -26,7 +26,8 @@ pub(crate) struct RmArgs {
 
 /// Removes a stack, and waits until its containers have stopped.
 pub(super) async fn remove_and_wait(client: &Client, stack: &str) -> Result<()> {
-    let (stacks, gone) = (vec![stack.to_owned()], RemovalArgs { detach: false });
+    let stacks = vec![stack.to_owned()];
+    let gone = RemovalArgs { detach: false };
     Box::pin(run(client, RmArgs { stacks, gone })).await
 }
 

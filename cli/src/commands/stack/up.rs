@@ -232,7 +232,8 @@ pub(super) async fn services_named(
 
 /// Prints the logs until the containers have exited, or until a signal or an exit stops them.
 async fn attach(destination: &Destination, services: &[Service], options: &UpOptions) -> Result<()> {
-    let (connection, timeout) = (&destination.connection, options.timeout);
+    let connection = &destination.connection;
+    let timeout = options.timeout;
     // The exit code of a former run says nothing about a service that this command never gets to start.
     let before = ProjectState::read(destination).await?;
     let tasks = services.iter().flat_map(|service| before.tasks(&service.id));

@@ -80,7 +80,8 @@ impl Watcher {
                 .iter_mut()
                 .map(|rule| rule.files.take_changes())
                 .collect::<Result<Vec<_>>>()?;
-            let (pause, mut rebuilt) = (MIN_INTERVAL.max(start.elapsed() * IDLE_FACTOR), BTreeSet::new());
+            let pause = MIN_INTERVAL.max(start.elapsed() * IDLE_FACTOR);
+            let mut rebuilt = BTreeSet::new();
             for (active, changes) in self.0.iter_mut().zip(changes) {
                 match active.rule.action {
                     WatchAction::Rebuild => {
@@ -179,7 +180,8 @@ impl ActiveRule {
         else {
             return Ok(());
         };
-        let (containers, services) = (state.containers(&service.id), std::slice::from_ref(service));
+        let containers = state.containers(&service.id);
+        let services = std::slice::from_ref(service);
         if !changes.is_empty()
             && containers
                 .iter()
@@ -188,7 +190,8 @@ impl ActiveRule {
             // The previous edit has ended the program. It needs the correction before it can start.
             lifecycle::stop_in_order(destination, services, None).await?;
             for container in ProjectState::read(destination).await?.containers(&service.id) {
-                let (task, paths) = (container.task.id.as_str(), &self.changed);
+                let task = container.task.id.as_str();
+                let paths = &self.changed;
                 tolerate(self.upload(&destination.client, task, paths).await.map(drop))?;
             }
             return lifecycle::start_in_order(destination, services).await;
@@ -228,7 +231,8 @@ impl ActiveRule {
             .resolve(task)
             .await?;
         let is_dir = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
-        let (mut present, mut removed) = (Vec::new(), Vec::new());
+        let mut present = Vec::new();
+        let mut removed = Vec::new();
         // A folder that is removed or replaced takes its files with it.
         for path in paths
             .iter()
@@ -253,7 +257,8 @@ impl ActiveRule {
         if paths.is_empty() || self.rule.action == WatchAction::Restart {
             return Ok(());
         }
-        let (layer, task) = ((task.slot.clone(), task.revision), task.id.as_str());
+        let layer = (task.slot.clone(), task.revision);
+        let task = task.id.as_str();
         let mut removed = self.upload(client, task, paths).await?;
         removed.retain(|path| {
             self.removals
@@ -290,7 +295,8 @@ impl ActiveRule {
     }
 
     fn target(&self, path: &Path) -> PathBuf {
-        let (target, root) = (&self.rule.target, Path::new(&self.rule.path));
+        let target = &self.rule.target;
+        let root = Path::new(&self.rule.path);
         let base = match root.parent() {
             Some(parent) if path == root && target.ends_with('/') => parent,
             _ => root,

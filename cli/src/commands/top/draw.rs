@@ -39,7 +39,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &mut TopState) {
     if !state.filter().is_empty() {
         title = format!("{title} /{}", state.filter());
     }
-    let (title, totals) = (Line::from(one_line(&title)).bold().cyan(), totals(&state.view));
+    let title = Line::from(one_line(&title)).bold().cyan();
+    let totals = totals(&state.view);
     if state.watch != WatchState::Loading && title.width() + totals.width() < header.width.into() {
         frame.render_widget(totals.right_aligned(), header);
     }
@@ -51,7 +52,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &mut TopState) {
 /// Draws the visible rows and returns the table's title.
 fn draw_table(frame: &mut Frame<'_>, area: Rect, state: &mut TopState) -> String {
     state.height = area.height.saturating_sub(1).max(1);
-    let (page, height) = (&mut state.table, usize::from(state.height));
+    let page = &mut state.table;
+    let height = usize::from(state.height);
     let rows = page.rows(&state.view, &state.usage);
     let Some(selected) = page.select(&rows, 0) else {
         let text = match state.watch {
@@ -107,7 +109,8 @@ fn measured_row(cells: &[impl AsRef<str>], widths: &mut [usize]) -> Row<'static>
 
 /// Returns the columns that fit. Only names and the last column are cut, because a cut figure would mislead.
 fn fit_columns([widths @ .., _]: [usize; 7], total: u16) -> Vec<Constraint> {
-    let (mut columns, mut free) = (Vec::new(), total);
+    let mut columns = Vec::new();
+    let mut free = total;
     for width in widths {
         let width = u16::try_from(width).unwrap_or(u16::MAX).min(total / 2);
         let Some(rest) = free.checked_sub(GAP + width) else {

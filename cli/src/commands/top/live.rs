@@ -37,11 +37,16 @@ pub(super) async fn run(client: &Client) -> Result<()> {
     let connection = client.connect().await?;
     // Report a refused login or a worker's socket before taking over the terminal.
     feeds::can_operate(&connection).await.map_err(rpc_error)?;
-    let (mut signals, mut notes) = (TerminationSignals::listen()?, divert_notes());
-    let (mut screen, mut state) = (Screen::open()?, TopState::default());
-    let (mut cluster, mut usage) = (feeds::cluster(&connection), feeds::usage(&connection, false));
-    let (mut text, mut writes) = (feeds::none(), SelectAll::<Feed>::new());
-    let (mut is_stale, mut next_frame) = (true, Instant::now());
+    let mut signals = TerminationSignals::listen()?;
+    let mut notes = divert_notes();
+    let mut screen = Screen::open()?;
+    let mut state = TopState::default();
+    let mut cluster = feeds::cluster(&connection);
+    let mut usage = feeds::usage(&connection, false);
+    let mut text = feeds::none();
+    let mut writes = SelectAll::<Feed>::new();
+    let mut is_stale = true;
+    let mut next_frame = Instant::now();
     loop {
         let update = tokio::select! {
             exit = signals.next() => return Err(exit.into()),

@@ -210,7 +210,8 @@ impl TopState {
     }
 
     fn act(&mut self, key: KeyCode, service: &Service, task: Option<&Task>) -> Option<Action> {
-        let (id, name) = (service.id.clone(), service.spec.name.clone());
+        let id = service.id.clone();
+        let name = service.spec.name.clone();
         let target = task.map_or(name.clone(), |task| TableRow::Task(task).name(&self.view));
         match key {
             KeyCode::Enter if !self.shows_tasks() => self.open(Subject::ServiceTasks(id)),

@@ -138,7 +138,8 @@ fn logs_are_bounded_and_stay_in_place_after_scrolling_up() {
 /// Returns one node with four services, of which two have a failed task.
 fn cluster() -> TopState {
     let mut state = TopState::default();
-    let (mut view, node) = (state.view.clone(), sample::<Node>("full", "node"));
+    let mut view = state.view.clone();
+    let node = sample::<Node>("full", "node");
     for (name, replicas, running, cpus) in [
         ("api", 2, 2, 0.02),
         ("cache", 0, 0, 0.0),

@@ -43,7 +43,8 @@ pub(crate) async fn follow(client: &Client, started: v1::StartedOperations) -> R
 }
 
 async fn follow_one(client: &Client, id: &str) -> Result<()> {
-    let (mut connection, mut shown) = (None, (OperationStep::Copying, Instant::now()));
+    let mut connection = None;
+    let mut shown = (OperationStep::Copying, Instant::now());
     loop {
         let mut response = poll(client, &mut connection, id).await?;
         let operation = response

@@ -39,7 +39,8 @@ pub(super) async fn run(client: &Client, node: Option<String>, args: ImportArgs)
         ));
     }
     let target = locate(client, node.clone(), &args.name).await?;
-    let (name, copies) = (&target.name, &target.copies);
+    let name = &target.name;
+    let copies = &target.copies;
     if copies
         .iter()
         .any(|copy| matches!(copy.operation(), OperationKind::Move | OperationKind::Restore))

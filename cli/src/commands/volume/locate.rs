@@ -22,7 +22,8 @@ pub(super) struct DataTarget {
 
 /// Connects to `node`, or else to the only node that has the data, or else to the client's own node.
 pub(super) async fn locate(client: &Client, node: Option<String>, name: &str) -> Result<DataTarget> {
-    let (name, connection) = (data_name(name)?, client.connect().await?);
+    let name = data_name(name)?;
+    let connection = client.connect().await?;
     let listed = connection
         .volumes()
         .list_volumes(v1::ListVolumesRequest { sizes: false })

@@ -169,7 +169,8 @@ async fn follow(
     name: &str,
     is_done: impl Fn(&v1::MirrorSummary) -> bool,
 ) -> Result<Option<v1::VolumeSummary>> {
-    let (mut shown, mut progressed) = (String::new(), Instant::now());
+    let mut shown = String::new();
+    let mut progressed = Instant::now();
     loop {
         let state = match cluster_volumes(connection, false)
             .await

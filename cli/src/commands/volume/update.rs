@@ -72,7 +72,8 @@ pub(crate) struct UpdateArgs {
 }
 
 pub(super) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
-    let (mirror, has_backup) = (args.mirror.change(), args.backup_rm || !args.backup.is_empty());
+    let mirror = args.mirror.change();
+    let has_backup = args.backup_rm || !args.backup.is_empty();
     if mirror.is_none() && !has_backup {
         return Err(usage("expected --backup-to or another setting to change"));
     }

@@ -18,7 +18,8 @@ const SECOND: u64 = 1_000_000_000;
 
 /// Formats nanoseconds as Go formats a `time.Duration`.
 pub(super) fn format(nanos: u64) -> String {
-    let (hours, minutes) = (nanos / (3600 * SECOND), nanos / (60 * SECOND) % 60);
+    let hours = nanos / (3600 * SECOND);
+    let minutes = nanos / (60 * SECOND) % 60;
     let seconds = decimal(nanos % (60 * SECOND), 9);
     match nanos {
         1..1_000 => format!("{nanos}ns"),
@@ -32,7 +33,8 @@ pub(super) fn format(nanos: u64) -> String {
 
 /// Formats `number` divided by 10 to the power of `places`, without trailing zeros.
 fn decimal(number: u64, places: u32) -> String {
-    let (unit, width) = (10_u64.pow(places), places as usize);
+    let unit = 10_u64.pow(places);
+    let width = places as usize;
     let text = format!("{}.{:0width$}", number / unit, number % unit);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }

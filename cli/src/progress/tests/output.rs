@@ -19,7 +19,8 @@ fn print_for(world: &mut World, log: &mut ChangeLog, seconds: u64) -> Vec<String
 
 #[test]
 fn normal_start_prints_one_line() {
-    let (mut world, mut log) = (World::new(5), ChangeLog::default());
+    let mut world = World::new(5);
+    let mut log = ChangeLog::default();
     world.service.spec.update = monitored(5);
     world.send_service();
     for slot in 1..=5 {
@@ -41,8 +42,10 @@ fn normal_start_prints_one_line() {
 
 #[test]
 fn lasting_wait_is_printed_once() {
-    let (mut world, mut log) = (World::new(2), ChangeLog::default());
-    let (mut one, mut two) = (world.task(1), world.task(2));
+    let mut world = World::new(2);
+    let mut log = ChangeLog::default();
+    let mut one = world.task(1);
+    let mut two = world.task(2);
     one.wait = wait(WaitCode::ImagePull, "pulling image web: 1 of 9 MB");
     world.set_state(&mut one, TaskState::Preparing);
     assert_eq!(print_for(&mut world, &mut log, 1), [""; 0]);
@@ -58,7 +61,8 @@ fn lasting_wait_is_printed_once() {
 
 #[test]
 fn global_service_without_nodes_explains_the_wait() {
-    let (mut world, mut log) = (World::new(1), ChangeLog::default());
+    let mut world = World::new(1);
+    let mut log = ChangeLog::default();
     world.service.spec.mode = Mode::Global;
     world.send_service();
     let expected = "web: waiting for an active node that matches the constraints and platforms";
@@ -70,7 +74,8 @@ fn global_service_without_nodes_explains_the_wait() {
 
 #[test]
 fn replica_counts_are_rate_limited() {
-    let (mut world, mut log) = (World::new(9), ChangeLog::default());
+    let mut world = World::new(9);
+    let mut log = ChangeLog::default();
     let mut lines = Vec::new();
     for slot in 1..=4 {
         let mut task = world.task(slot);
@@ -83,7 +88,8 @@ fn replica_counts_are_rate_limited() {
 #[test]
 fn replaced_task_that_is_stopping_explains_the_delay() {
     let mut world = World::new(1);
-    let (mut old, mut new) = (world.task(1), world.task(1));
+    let mut old = world.task(1);
+    let mut new = world.task(1);
     old.desired = DesiredState::Shutdown;
     old.wait = wait(WaitCode::Stopping, "");
     world.set_state(&mut old, TaskState::Running);

@@ -15,8 +15,10 @@ pub(super) enum BraceRule {
 impl BraceRule {
     /// Returns the index of the brace that closes the one opened before `text`.
     pub(super) fn closing_brace(self, text: &str) -> Option<usize> {
-        let (mut depth, mut last_closing) = (1_usize, None);
-        let (mut after_opening, mut after_dollar) = (false, false);
+        let mut depth = 1_usize;
+        let mut last_closing = None;
+        let mut after_opening = false;
+        let mut after_dollar = false;
         for (index, byte) in text.bytes().enumerate() {
             let counts = match self {
                 Self::Compose if byte == b'\n' => break,

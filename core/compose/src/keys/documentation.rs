@@ -72,7 +72,8 @@ fn write_table(out: &mut String, title: &str, rows: &[(String, &str)]) {
 }
 
 fn wrap(words: impl Iterator<Item = String>) -> String {
-    let (mut out, mut line) = (String::new(), String::new());
+    let mut out = String::new();
+    let mut line = String::new();
     for word in words {
         if !line.is_empty() && line.len() + 1 + word.len() > WIDTH {
             out.push_str(&line);

@@ -90,7 +90,8 @@ impl FileResolver<'_, '_> {
         if !field.is_mapping() {
             return Some((self.reader.text(field)?, None));
         }
-        let (mut service, mut file) = (None, None);
+        let mut service = None;
+        let mut file = None;
         for (key, value) in self.reader.entries(field, keys::EXTENDS) {
             let text = self.reader.text(&value).filter(|text| !text.is_empty());
             match key {

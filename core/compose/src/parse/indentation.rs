@@ -63,7 +63,8 @@ impl Scanner {
         }
         let mut chars = line[start..].chars().peekable();
         // A quote or bracket is syntax only at the start of a value. Elsewhere it is ordinary text.
-        let (mut at_value_start, mut after_space) = (true, true);
+        let mut at_value_start = true;
+        let mut after_space = true;
         while let Some(ch) = chars.next() {
             if let Some(quote) = self.quote {
                 match ch {

@@ -44,7 +44,8 @@ fn read_device(reader: &mut Reader<'_>, field: &Field<'_>, list: &str) -> Option
         "weight_device" => (keys::DEVICE_WEIGHT, "weight"),
         _ => (keys::DEVICE_RATE, "rate"),
     };
-    let (mut path, mut setting) = (None, None);
+    let mut path = None;
+    let mut setting = None;
     for (key, inner) in reader.entries(field, keys) {
         match key {
             "path" => path = reader.text(&inner),

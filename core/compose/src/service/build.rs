@@ -65,7 +65,8 @@ pub(crate) fn is_remote_context(context: &str) -> bool {
 
 pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Build {
     let mut build = Build::default();
-    let (mut context, mut dockerfile) = (".".to_owned(), None);
+    let mut context = ".".to_owned();
+    let mut dockerfile = None;
     let entries = match field.is_mapping() {
         true => reader.entries(field, keys::BUILD),
         false => {
@@ -150,7 +151,8 @@ fn network(reader: &mut Reader<'_>, field: &Field<'_>) -> String {
 fn secrets(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Vec<BuildSecret> {
     let mut secrets = Vec::new();
     for item in reader.list(field) {
-        let (mut source, mut target) = (String::new(), String::new());
+        let mut source = String::new();
+        let mut target = String::new();
         if item.is_mapping() {
             for (key, inner) in reader.entries(&item, keys::PAYLOAD_USE) {
                 match key {

@@ -122,7 +122,9 @@ fn uses_host_namespace(
 /// Reads a device in the short or the long syntax.
 fn device(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<DeviceRef> {
     let device = if field.is_mapping() {
-        let (mut source, mut target, mut permissions) = (None, None, None);
+        let mut source = None;
+        let mut target = None;
+        let mut permissions = None;
         for (key, inner) in reader.entries(field, keys::DEVICE) {
             match key {
                 "source" => source = reader.text(&inner),

@@ -30,7 +30,8 @@ pub(crate) fn resolve(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], s
             continue;
         }
         let field = Field::new(depends, format!("{}.depends_on", service.path));
-        let (mut dependencies, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut dependencies = Vec::new();
+        let mut seen = BTreeSet::new();
         for (dependency, required, inner) in read(reader, &field) {
             let other = &dependency.service;
             if stack.services.contains_key(other) {
@@ -70,7 +71,8 @@ fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool
     }
     let mut all = Vec::new();
     for (name, inner) in reader.named_entries(field) {
-        let (mut dependency, mut required) = (started(name), true);
+        let mut dependency = started(name);
+        let mut required = true;
         // An entry without settings is null. Merging files turns the list syntax into such entries.
         let keys = match &inner.node.value {
             Value::Scalar(_) if inner.node.is_null() => Vec::new(),

@@ -66,7 +66,10 @@ pub(super) fn requests(reader: &mut Reader<'_>, field: &Field<'_>) -> CdiDevices
 }
 
 fn request(reader: &mut Reader<'_>, item: &Field<'_>, devices: &mut CdiDevices) {
-    let (mut driver, mut count, mut ids, mut capabilities) = (String::new(), None, None, Vec::new());
+    let mut driver = String::new();
+    let mut count = None;
+    let mut ids = None;
+    let mut capabilities = Vec::new();
     for (key, inner) in reader.entries(item, keys::DEVICE_REQUEST) {
         match key {
             "driver" => driver = reader.text(&inner).unwrap_or_default(),
@@ -119,7 +122,8 @@ pub(super) fn generic(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<St
     let mut reserved = BTreeMap::new();
     for item in reader.list(field) {
         for (_, spec) in reader.entries(&item, keys::GENERIC_RESOURCE) {
-            let (mut kind, mut value) = (None, None);
+            let mut kind = None;
+            let mut value = None;
             for (key, inner) in reader.entries(&spec, keys::DISCRETE_RESOURCE) {
                 match key {
                     "kind" => kind = reader.text(&inner),

@@ -72,10 +72,8 @@ fn route(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Optio
         .payloads()
         .filter(|(kind, name)| !scope.payloads.declares(*kind, name))
     {
-        let (hint, kind) = (
-            did_you_mean(reader, name, scope.payloads.names(kind)),
-            kind.name(),
-        );
+        let hint = did_you_mean(reader, name, scope.payloads.names(kind));
+        let kind = kind.name();
         reader.error(
             field,
             format!("the {kind} {name:?} is not declared under `{kind}s:`{hint}"),
@@ -139,7 +137,8 @@ fn canary(reader: &mut Reader<'_>, field: &Field<'_>) -> CanarySpec {
 }
 
 fn probe(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<NetworkProbe> {
-    let (mut probe, mut kinds) = (NetworkProbe::default(), Vec::new());
+    let mut probe = NetworkProbe::default();
+    let mut kinds = Vec::new();
     for (key, value) in reader.entries(field, keys::PROBE) {
         match key {
             "path" => probe.path = reader.text(&value),

@@ -300,7 +300,8 @@ fn join_networks(
         (internal(&attachment.name), priority)
     });
     let is_only_network = attachments.len() == 1;
-    let (mut uses, mut joined) = (Vec::new(), BTreeSet::new());
+    let mut uses = Vec::new();
+    let mut joined = BTreeSet::new();
     for attachment in attachments {
         match scope.networks.get(&attachment.name) {
             Some(DeclaredNetwork::Predefined(predefined)) if is_only_network => {

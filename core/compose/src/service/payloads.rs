@@ -36,7 +36,8 @@ pub(super) fn read_key(
         };
         if !scope.payloads.declares(kind, &payload.source) {
             let hint = did_you_mean(reader, &payload.source, scope.payloads.names(kind));
-            let (kind_name, name) = (kind.name(), &payload.source);
+            let kind_name = kind.name();
+            let name = &payload.source;
             let message = format!("the {kind_name} {name:?} is not declared under `{key}:`{hint}");
             reader.error(&item, message);
         } else if !targets.insert(payload.target.clone()) {

@@ -23,7 +23,8 @@ const MAX_REPEATED: usize = 4 * MAX_PORTS;
 
 pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, network: NetworkMode) -> Vec<PublishedPort> {
     let mut ports: Vec<PublishedPort> = Vec::new();
-    let (mut seen, mut repeated) = (BTreeSet::new(), 0);
+    let mut seen = BTreeSet::new();
+    let mut repeated = 0;
     for item in reader.list(field) {
         for port in read_item(reader, &item).into_iter().flatten() {
             let port = match network {

@@ -184,7 +184,8 @@ fn ulimit(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Ulimit> {
             hard: both,
         });
     }
-    let (mut soft, mut hard) = (None, None);
+    let mut soft = None;
+    let mut hard = None;
     for (key, inner) in reader.entries(field, keys::ULIMIT) {
         let value = limit(reader, &inner);
         match key {

@@ -70,10 +70,8 @@ fn rule(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> WatchR
         ("sync+exec", Sync),
         ("sync+restart", SyncAndRestart),
     ];
-    let (mut rule, home) = (
-        WatchRule::default(),
-        scope.environment.get("HOME").map_or("/", String::as_str),
-    );
+    let mut rule = WatchRule::default();
+    let home = scope.environment.get("HOME").map_or("/", String::as_str);
     for (key, value) in reader.entries(field, RULE) {
         match key {
             "action" => rule.action = reader.keyword(&value, &actions).unwrap_or_default(),

@@ -39,10 +39,8 @@ const DEPENDENT: [(&str, &str); 6] = [
 pub(super) fn apply(keys: &mut RouteKeys, path: &str, options: &Options) -> Result<(), String> {
     let mut added = Vec::new();
     for (key, value) in options {
-        let (items, one) = (
-            || list(value).map(str::to_owned).collect(),
-            |text: &str| vec![text.to_owned()],
-        );
+        let items = || list(value).map(str::to_owned).collect();
+        let one = |text: &str| vec![text.to_owned()];
         added.push(match key.as_str() {
             _ if DEPENDENT
                 .iter()
@@ -152,10 +150,8 @@ fn header(option: &str, value: &str, options: &Options) -> Result<Option<(&'stat
         (_, Some((_, name, text))) => is_true(value).then(|| format!("{name}:{text}")),
         _ => match option {
             "stsseconds" => {
-                let (subdomains, preload) = (
-                    flag("headers.stsincludesubdomains", "; includeSubDomains"),
-                    flag("headers.stspreload", "; preload"),
-                );
+                let subdomains = flag("headers.stsincludesubdomains", "; includeSubDomains");
+                let preload = flag("headers.stspreload", "; preload");
                 (value != "0")
                     .then(|| format!("Strict-Transport-Security:max-age={value}{subdomains}{preload}"))
             }

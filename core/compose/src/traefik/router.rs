@@ -25,7 +25,8 @@ pub(super) fn translate(
 ) -> Result<Vec<Candidate>, String> {
     let options = &labels.routers[name];
     let option = |key: &str| options.get(key).map_or("", String::as_str);
-    let (entry_points, is_internal) = (Vec::from_iter(list(option("entrypoints"))), is_internal(options));
+    let entry_points = Vec::from_iter(list(option("entrypoints")));
+    let is_internal = is_internal(options);
     let mut scheme = match scheme(options, &entry_points, setup) {
         // Such a router is on a private entry point, and hides nothing.
         Err(_) if is_internal && entry_points.iter().any(|it| setup.is_secure(it).is_err()) => {

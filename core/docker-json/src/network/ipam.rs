@@ -53,7 +53,8 @@ pub(super) fn read(mut fields: Fields) -> Result<(NetworkSpec, Value), ReadError
     fields.expect("Driver", &["default"])?;
     // The default driver stores options without acting on them.
     let options: BTreeMap<String, String> = fields.take("Options")?;
-    let (mut spec, mut sent) = (NetworkSpec::default(), Vec::new());
+    let mut spec = NetworkSpec::default();
+    let mut sent = Vec::new();
     for mut config in fields.objects("Config")? {
         let mut text = Map::new();
         for key in ["Subnet", "IPRange", "Gateway", "AuxiliaryAddresses"] {

@@ -77,7 +77,8 @@ pub fn read(mut fields: Fields, network_names: &BTreeMap<String, String>) -> Res
     let mut template = fields.object("TaskTemplate")?;
     // `TaskTemplate.Networks` takes precedence over the legacy top-level `Networks`.
     let has_networks = template.has("Networks");
-    let (current, legacy) = (template.objects("Networks")?, fields.objects("Networks")?);
+    let current = template.objects("Networks")?;
+    let legacy = fields.objects("Networks")?;
     let mut task = template::read(template)?;
     let stack = labels.get(STACK_LABEL).map(String::as_str);
     networks::read(

@@ -86,15 +86,13 @@ pub fn trouble(view: &StoreView, mirror: &Mirror) -> Option<String> {
 
 /// Describes work in progress.
 pub fn activity(view: &StoreView, mirror: &Mirror) -> Option<String> {
-    let (report, standby) = (
-        &mirror.primary.report,
-        host(
-            view,
-            mirror
-                .successor
-                .as_ref()
-                .or(mirror.standby.as_ref().map(|it| &it.node))?,
-        ),
+    let report = &mirror.primary.report;
+    let standby = host(
+        view,
+        mirror
+            .successor
+            .as_ref()
+            .or(mirror.standby.as_ref().map(|it| &it.node))?,
     );
     let text = match mirror.phase {
         MirrorPhase::Preparing | MirrorPhase::Emptying => "copying the files".to_owned(),

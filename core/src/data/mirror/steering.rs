@@ -19,7 +19,8 @@ pub fn steer(
     (now, wall): (Timestamp, WallTime),
 ) -> Option<Mirror> {
     let old = super::of(view, name).filter(|it| it.is_confirmed(view.epoch()) && !view.is_on_hold())?;
-    let (mut new, group) = (old.clone(), Group::of(view, name));
+    let mut new = old.clone();
+    let group = Group::of(view, name);
     new.retired.retain(|it| view.node(it).is_some());
     new.successor.take_if(|it| is_lost(view, it));
     new.target.take_if(|it| {

@@ -87,7 +87,8 @@ pub fn periodic(view: &StoreView, now: WallTime) -> Vec<Chore> {
                 .and_then(|of_node| of_node.get(&volume.name));
             let late = policy.is_some_and(|policy| replica.backup.is_late(policy, now));
             if late != replica.backup.late {
-                let (name, replica) = (volume.name.clone(), *number);
+                let name = volume.name.clone();
+                let replica = *number;
                 chores.push(Chore::Propose(VolumeChange::MarkLate { name, replica, late }));
             }
         }
@@ -103,7 +104,8 @@ fn is_ready(view: &StoreView, node: &NodeId) -> bool {
 fn stale_copies(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {
     let copies = volume.stale.iter().filter_map(|copy| {
         let node = holds::stale_node(view, volume, copy)?;
-        let (name, id) = (volume.name.clone(), node.id.clone());
+        let name = volume.name.clone();
+        let id = node.id.clone();
         Some(match reports(node, &name) {
             true => Chore::SetAside {
                 name,
@@ -211,7 +213,8 @@ fn most_overdue(
     let (since, name, check) = due.min()?;
     let policy = policies.get(name)?;
     if let Some(replica) = check {
-        let (name, store) = (name.clone(), policy.store.clone());
+        let name = name.clone();
+        let store = policy.store.clone();
         return Some((
             since,
             OperationRequest::Check {

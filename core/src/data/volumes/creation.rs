@@ -41,7 +41,8 @@ pub(crate) fn check_container(view: &StoreView, spec: &ContainerSpec, node: &Nod
             .nodes()
             .find(|other| has(view, other, name) && serves_replica(other))
         {
-            let (here, there) = (node.name(), other.name());
+            let here = node.name();
+            let there = other.name();
             let message =
                 format!("volume {name} is on node {there}, and a container on {here} would get an empty one");
             return Err(Rejection::new(RejectionCode::Conflict, message).with_hint(format!(
@@ -100,7 +101,9 @@ pub(crate) fn meant_copy<'a>(
 
 /// Describes data of a replica that is on another node than the rest of its data.
 fn left_behind(name: &str, node: &Node, other: &Node) -> String {
-    let (kind, here, there) = (noun(name), node.name(), other.name());
+    let kind = noun(name);
+    let here = node.name();
+    let there = other.name();
     format!(
         "{kind} {name} is on node {there}, but the task's other data is on node {here}: move it (shoal volume --node \
          {there} move {name} --to {here}), or mount another {kind} to start with an empty one"
@@ -135,7 +138,8 @@ fn not_recovered(view: &StoreView, owner: (&Service, &Slot), node: &Node, name: 
     let Some(lost) = lost else {
         return holds::describe_loss(view, view.cluster_volume(name)?);
     };
-    let (host, id) = (lost.name(), &lost.id);
+    let host = lost.name();
+    let id = &lost.id;
     Some(format!(
         "{kind} {name} is on node {host}, which is not reachable: bring it back, restore its backup (shoal volume \
          recover {host}), or remove that node (shoal node rm {id}) to start with an empty {kind}"

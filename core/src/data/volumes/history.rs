@@ -139,7 +139,8 @@ impl History {
 
     /// Returns the restore that the data stems from, unless a backup has followed it.
     pub fn restore_point(&self, backups: &[Backup]) -> Option<&RestorePoint> {
-        let (point, newest) = (self.status.restored.as_ref()?, self.newest(backups));
+        let point = self.status.restored.as_ref()?;
+        let newest = self.newest(backups);
         let is_latest = newest.is_none_or(|it| (epoch(it), it.generation) <= (point.epoch, point.supersedes));
         is_latest.then_some(point)
     }
@@ -160,7 +161,8 @@ impl History {
         requested_at: Option<WallTime>,
     ) -> Option<Lineage> {
         let (writer, ancestors) = self.writers.split_last()?;
-        let (newest, point) = (self.newest(backups), self.restore_point(backups));
+        let newest = self.newest(backups);
+        let point = self.restore_point(backups);
         let own = newest
             .and_then(|it| it.lineage.as_ref())
             .filter(|it| it.writer == *writer);

@@ -146,7 +146,8 @@ impl BackupPolicy {
         } else {
             own
         };
-        let (keep, wanted) = (&mut self.keep, other.keep);
+        let keep = &mut self.keep;
+        let wanted = other.keep;
         for (count, wanted, hours) in [
             (&mut keep.last, wanted.last, 0),
             (&mut keep.hourly, wanted.hourly, 1),

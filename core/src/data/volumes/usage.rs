@@ -130,7 +130,8 @@ pub(crate) fn with_neighbours<'a>(view: &StoreView, mut users: Vec<DataUser<'a>>
         .enumerate()
         .filter(|(_, it)| host_paths::is_movable(it.service))
     {
-        let (mut queue, mut seen) = (vec![user.service], BTreeMap::new());
+        let mut queue = vec![user.service];
+        let mut seen = BTreeMap::new();
         while let Some(service) = queue.pop() {
             let rules = &service.spec.automation.affinity;
             if seen.insert(&service.spec.name, service).is_none() && rules.by.is_none() {

@@ -63,7 +63,8 @@ impl<'a> PortFields<'a> {
             let range = parse_port_range(text).filter(|range| *range.start() > 0 && !range.is_empty());
             range.ok_or(PortError::Number)
         };
-        let (protocol, mode) = (parse_protocol(self.protocol)?, self.mode);
+        let protocol = parse_protocol(self.protocol)?;
+        let mode = self.mode;
         let targets = range(self.target)?;
         let published = match self.published {
             "" | "0" => None,

@@ -41,7 +41,8 @@ pub fn decode_with_comments(bytes: &[u8], comments: CommentStyle) -> Result<Stri
 /// Returns the offset of a line's comment, or the line's length if it has none. A quoted `#` is not a
 /// comment.
 fn comment_start(line: &[u8], comments: CommentStyle) -> usize {
-    let (mut quote, mut after_space) = (None, true);
+    let mut quote = None;
+    let mut after_space = true;
     for (offset, &byte) in line.iter().enumerate() {
         match byte {
             b'#' if after_space && quote.is_none() => return offset,

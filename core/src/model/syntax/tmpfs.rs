@@ -39,7 +39,10 @@ pub fn parse_tmpfs(text: &str) -> Result<Mount, UnsupportedTmpfsOption> {
 
 /// Returns a tmpfs mount at `target` with comma-separated `options`.
 pub fn tmpfs_mount(target: &str, options: &str) -> Result<Mount, UnsupportedTmpfsOption> {
-    let (mut size, mut mode, mut read_only, mut has_extra_options) = (None, None, false, false);
+    let mut size = None;
+    let mut mode = None;
+    let mut read_only = false;
+    let mut has_extra_options = false;
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {
             Some(("size", value)) if value.parse::<Bytes>().is_ok() => size = value.parse().ok(),

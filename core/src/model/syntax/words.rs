@@ -24,7 +24,9 @@ pub struct UnclosedQuote(pub char);
 /// Splits `text` at unquoted whitespace.
 pub fn split_words(text: &str, style: WordStyle) -> Result<Words, UnclosedQuote> {
     let in_file = style == WordStyle::File;
-    let (mut words, mut operator, mut quote) = (Vec::new(), None, None);
+    let mut words = Vec::new();
+    let mut operator = None;
+    let mut quote = None;
     let mut word: Option<String> = None;
     let mut chars = text.chars();
     while let Some(ch) = chars.next() {

@@ -157,7 +157,8 @@ fn comparison(name: &str, arguments: &[ValueType]) -> Result<ValueType, String> 
     let first = known.next().copied().unwrap_or(ValueType::Any);
     match known.find(|kind| **kind != first) {
         Some(other) => {
-            let (one, other) = (first.name(), other.name());
+            let one = first.name();
+            let other = other.name();
             Err(format!(
                 "{name} compares {one} with {other}; quote strings, as in \"1\""
             ))
@@ -172,7 +173,8 @@ fn index(of: ValueType, by: ValueType) -> Result<ValueType, String> {
         (ValueType::Text, ValueType::Number | ValueType::Any) => Ok(ValueType::Number),
         (ValueType::Any, ValueType::Text | ValueType::Number | ValueType::Any) => Ok(ValueType::Any),
         (of, by) => {
-            let (of, by) = (of.name(), by.name());
+            let of = of.name();
+            let by = by.name();
             Err(format!(
                 "index takes labels and text, or text and a number, found {of} and {by}"
             ))

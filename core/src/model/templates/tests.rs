@@ -121,7 +121,8 @@ fn payload_templates_read_payloads_and_environment() {
         ..ContainerSpec::default()
     };
     let content = |text: &[u8]| PayloadContent::from(text.to_vec());
-    let (secret, config) = (content(b"hunter\xff"), content(b"{{env \"SLOT\"}}"));
+    let secret = content(b"hunter\xff");
+    let config = content(b"{{env \"SLOT\"}}");
     let payloads = PayloadContext::new(&spec, &[&secret, &config], context());
     let check =
         |template: &[u8], expect: Result<&[u8], &str>| match (payloads.expand(&content(template)), expect) {

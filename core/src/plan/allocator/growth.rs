@@ -112,7 +112,8 @@ fn next_subnet(view: &StoreView, network: &Network, pools: &AddressPools) -> Res
     if v4_subnets(network).count() >= MAX_GROWN_SUBNETS {
         return Err(GrowthBlocker::TooManySubnets);
     }
-    let (usual, owner) = (pools.v4_subnet_length, network.spec.node.as_ref());
+    let usual = pools.v4_subnet_length;
+    let owner = network.spec.node.as_ref();
     // Sizes are counted in subnets of the default size.
     let sizes = v4_subnets(network).map(|subnet| 1_usize << usual.saturating_sub(subnet.prefix_len()));
     let mut wanted: usize = sizes.sum();

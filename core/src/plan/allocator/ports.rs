@@ -73,7 +73,8 @@ pub(crate) fn allocate_ports(
             port.published = match before {
                 Some(number) => number,
                 None => {
-                    let (first, last) = (*choices.start(), *choices.end());
+                    let first = *choices.start();
+                    let last = *choices.end();
                     let cursor = cursors.entry((spec_port.protocol, first, last)).or_insert(first);
                     let found = (*cursor..=last).chain(first..*cursor).find(free);
                     *cursor = found.ok_or_else(|| exhausted_error(n, &choices))?;

@@ -41,7 +41,8 @@ impl NumberedSubnet {
     /// Returns the first and last address number of `part`, a range within this subnet.
     fn within(self, part: IpNet) -> Option<(u32, u32)> {
         let bound = |address| u32::try_from(offset(self.range, address)?.min(self.count.into())).ok();
-        let (first, last) = (bound(part.network())?.max(1), bound(part.broadcast())?);
+        let first = bound(part.network())?.max(1);
+        let last = bound(part.broadcast())?;
         (first <= last).then_some((
             self.before.saturating_add(first),
             self.before.saturating_add(last),

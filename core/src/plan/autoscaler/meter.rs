@@ -57,7 +57,8 @@ pub(super) struct LoadMeter(BTreeMap<NodeId, VecDeque<LoadSample>>);
 
 /// Returns the counters that the autoscaler needs from each node.
 pub fn load_queries(view: &StoreView) -> BTreeMap<NodeId, LoadQuery> {
-    let (mut queries, mut routed) = (BTreeMap::<NodeId, LoadQuery>::new(), Vec::new());
+    let mut queries = BTreeMap::<NodeId, LoadQuery>::new();
+    let mut routed = Vec::new();
     for service in view.autoscaled_services() {
         let spec = service.spec.automation.autoscale.unwrap_or_default();
         routed.extend(counts_requests(&spec).then(|| service.id.clone()));
@@ -148,7 +149,8 @@ impl LoadMeter {
             .iter()
             .rev()
             .map_while(|sample| Some((sample.at, *counter(sample)?)));
-        let ((end, last), (start, first)) = (readings.next()?, readings.last()?);
+        let (end, last) = readings.next()?;
+        let (start, first) = readings.last()?;
         let growth = u128::from(last.checked_sub(first)?) * u128::from(RATE_SCALE);
         growth
             .checked_div(end.checked_sub(start)?.into())?

@@ -126,7 +126,8 @@ fn identified_revision(view: &StoreView, service: &Service) -> Option<Revision> 
     let revision = view.revision(&service.revision_key())?;
     let seen = revision.completion.as_ref()?;
     seen.data.iter().find(|data| data.id.is_none())?;
-    let (mut completion, present) = (seen.clone(), of(view, service));
+    let mut completion = seen.clone();
+    let present = of(view, service);
     for data in completion.data.iter_mut().filter(|data| data.id.is_none()) {
         data.id = present.get(&data.name).and_then(|data| data.id.clone());
     }
@@ -138,7 +139,8 @@ fn identified_revision(view: &StoreView, service: &Service) -> Option<Revision> 
 
 /// Returns the data that the first replica of each service mounts writable.
 fn written_by<'a>(view: &StoreView, services: impl Iterator<Item = &'a Service>) -> Vec<UsedData> {
-    let (slot, mut found) = (Slot::Replica(1), BTreeMap::new());
+    let slot = Slot::Replica(1);
+    let mut found = BTreeMap::new();
     for service in services.filter(|service| volumes::writers::writes(&service.spec.task.container)) {
         let locations = match service.spec.mode.is_global() {
             true => Vec::new(),

@@ -59,7 +59,8 @@ pub(crate) fn wait(
             || (condition == StartCondition::Started && task.awaits_health());
         is_live(task) && is_up && is_ready && is_trusted
     };
-    let (mut unmet, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut unmet = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut queue: Vec<_> = service.spec.depends_on.iter().rev().collect();
     while let Some(dependency) = queue.pop() {
         let other = view.service_by_name(&dependency.service);

@@ -31,7 +31,8 @@ impl<'a> TaskContext<'a> {
 
 /// Returns the names of a task, or `None` if no other container can look them up.
 pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<TableNames> {
-    let (task, service) = (context.task, context.service?);
+    let task = context.task;
+    let service = context.service?;
     let has_names = |attachment: &&Attachment| {
         let network = view.network(&attachment.network);
         // Keep a network that no longer exists: `task` may be an earlier state, whose names are needed to

@@ -31,7 +31,8 @@ pub fn tables_for(view: &StoreView, node: &NodeId) -> NetworkTables {
     let scope = ScopeTracker::of(view, node).scope();
     let networks = view.networks().filter(|network| scope.has_network(network));
     let services = scope.services(view);
-    let (mut endpoints, mut places) = (BTreeMap::new(), BTreeMap::new());
+    let mut endpoints = BTreeMap::new();
+    let mut places = BTreeMap::new();
     for task in scope
         .endpoints(view, node)
         .into_iter()

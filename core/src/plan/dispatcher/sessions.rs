@@ -357,7 +357,8 @@ impl Sessions {
 
     /// Records in `touched` the tasks whose `WriterLimits` may have changed.
     fn mark_writers(&self, view: &StoreView, batch: &Batch, touched: &mut BTreeMap<NodeId, Touched>) {
-        let (mut services, mut stacks) = (BTreeSet::new(), BTreeSet::new());
+        let mut services = BTreeSet::new();
+        let mut stacks = BTreeSet::new();
         for (id, before) in batch.services() {
             let after = view.service(id).map(AsRef::as_ref);
             let mut revisions = view.revisions_of_service(id);

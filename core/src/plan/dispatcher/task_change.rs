@@ -53,7 +53,8 @@ impl<'a> TaskChanges<'a> {
     }
 
     pub(super) fn get(&mut self, id: &TaskId) -> &TaskChange<'a> {
-        let (view, batch) = (self.view, self.batch);
+        let view = self.view;
+        let batch = self.batch;
         let entries = |context: TaskContext<'a>| TaskEntries::of(view, context);
         self.computed.entry(id.clone()).or_insert_with(|| {
             let before = batch.task(view, id).map(|task| batch.context(view, task));

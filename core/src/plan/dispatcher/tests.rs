@@ -24,7 +24,8 @@ impl World {
     /// Creates a store with one service and one newly assigned task.
     fn new() -> Self {
         let mut ids = IdGen::from_number(1);
-        let (service, node) = (ServiceId::mint(&mut ids), NodeId::mint(&mut ids));
+        let service = ServiceId::mint(&mut ids);
+        let node = NodeId::mint(&mut ids);
         let revision = Revision {
             key: RevisionKey {
                 service: service.clone(),

@@ -200,7 +200,8 @@ impl SessionInputs {
     /// Writes the queued node changes and task reports into the draft. Returns the changed nodes, the tickets
     /// of the completed report batches, and how much of `budget` was used.
     pub(crate) fn write(&mut self, draft: &mut Draft<'_>, budget: usize) -> (Vec<NodeId>, Vec<u64>, usize) {
-        let (mut changed, mut used) = (Vec::new(), 0);
+        let mut changed = Vec::new();
+        let mut used = 0;
         while used < budget
             && let Some((id, transition)) = self.nodes.pop_first()
         {

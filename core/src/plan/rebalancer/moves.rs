@@ -58,9 +58,12 @@ impl<'a> Moves<'a> {
                 replicas.entry(node).or_default().push(*number);
             }
         }
-        let (mut hosts, mut counts, mut indexes) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut hosts = Vec::new();
+        let mut counts = Vec::new();
+        let mut indexes = BTreeMap::new();
         for node in view.nodes() {
-            let (mut replicas, mut groups) = (replicas.remove(&node.id).unwrap_or_default(), Vec::new());
+            let mut replicas = replicas.remove(&node.id).unwrap_or_default();
+            let mut groups = Vec::new();
             let values = requirements
                 .preferences
                 .iter()
@@ -140,7 +143,8 @@ impl<'a> Moves<'a> {
     }
 
     fn describe(&self, host: usize, level: usize) -> String {
-        let (node, count) = (self.hosts[host].node, self.group_size(host, level));
+        let node = self.hosts[host].node;
+        let count = self.group_size(host, level);
         match self.requirements.preferences.get(level) {
             Some(Preference::Spread(label)) => format!("{count} in {label}={:.64}", label_value(node, label)),
             None => format!("{count} on {}", node.name()),

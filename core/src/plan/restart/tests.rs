@@ -45,7 +45,9 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> T
 /// Fails a task up to `times` times, each after `runs` seconds, and returns the delays until the policy gives
 /// up.
 fn delays(policy: &RestartPolicy, runs: u64, times: usize) -> Vec<u64> {
-    let (mut now, mut restarts, mut delays) = (0, RestartHistory::default(), Vec::new());
+    let mut now = 0;
+    let mut restarts = RestartHistory::default();
+    let mut delays = Vec::new();
     for _ in 0..times {
         let end = now + runs;
         let RestartDecision::Restart {

@@ -34,7 +34,8 @@ struct Rule {
 impl AffinityRules {
     /// Builds the rules. The service's own tasks in the slot `replaced` do not count.
     pub(crate) fn of(view: &StoreView, service: &Service, replaced: Option<&Slot>) -> Self {
-        let (name, own) = (&service.spec.name, &service.spec.automation.affinity);
+        let name = &service.spec.name;
+        let own = &service.spec.automation.affinity;
         let rule = |other: &String, is_near: bool, by: &Option<String>| {
             let mut rule = Rule {
                 other: other.clone(),

@@ -114,7 +114,8 @@ pub(crate) fn check(entry: &NodeInfo, requirements: &Requirements) -> Result<(),
 fn supports_platform(node: Option<&Platform>, image: &Platform) -> bool {
     let same = |found: &str, wanted: &str| wanted.is_empty() || found.eq_ignore_ascii_case(wanted);
     node.is_some_and(|node| {
-        let (node_arch, image_arch) = (normalize_arch(&node.arch), normalize_arch(&image.arch));
+        let node_arch = normalize_arch(&node.arch);
+        let image_arch = normalize_arch(&image.arch);
         // 64-bit CPUs also run the corresponding 32-bit architecture.
         let sibling = matches!((node_arch, image_arch), ("amd64", "386") | ("arm64", "arm"));
         same(&node.os, &image.os) && (sibling || same(node_arch, image_arch))

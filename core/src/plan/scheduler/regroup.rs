@@ -142,13 +142,15 @@ impl<'a> Group<'a> {
             excuses_absent: false,
             leaving: None,
         };
-        let (mut queue, mut seen) = (services.to_vec(), BTreeSet::new());
+        let mut queue = services.to_vec();
+        let mut seen = BTreeSet::new();
         while let Some(service) = queue.pop() {
             if !seen.insert(&service.id) {
                 continue;
             }
             group.add(service)?;
-            let (name, own) = (&service.spec.name, rules(service));
+            let name = &service.spec.name;
+            let own = rules(service);
             let named = own
                 .near
                 .iter()
@@ -216,7 +218,8 @@ impl<'a> Group<'a> {
     }
 
     fn add(&mut self, service: &'a Service) -> Option<()> {
-        let (view, container) = (self.view, &service.spec.task.container);
+        let view = self.view;
+        let container = &service.spec.task.container;
         let is_movable = drain::is_movable(service)
             && service.stack.as_ref() == self.stack
             && container.shares_with().is_none()
@@ -329,7 +332,8 @@ impl<'a> Group<'a> {
             .chain(others.iter().map(|it| (first, *it)));
         let mut options = Vec::new();
         for (index, partner) in pairs.filter(|(index, _)| members[*index].mobility == Mobility::Movable) {
-            let (member, there) = (&members[index], members[partner].node);
+            let member = &members[index];
+            let there = members[partner].node;
             let mut nodes = self.candidates(table, member.service, &member.slot);
             nodes.sort_by_key(|node| node.id != there.id);
             nodes.retain(|node| (domain(by, node) == domain(by, there)) == is_near);

@@ -90,10 +90,12 @@ impl<'a> Followers<'a> {
 
     /// Describes an obstacle other than `near` and `apart` rules.
     fn obstacle(&self, node: &Node) -> Option<String> {
-        let (view, mut table) = (self.view, NodeTable::default());
+        let view = self.view;
+        let mut table = NodeTable::default();
         table.refresh(view, &node.id, self.now);
         self.users.iter().find_map(|user| {
-            let (service, name) = (user.service, &user.service.spec.name);
+            let service = user.service;
+            let name = &user.service.spec.name;
             let requirements = requirements_without_rules(view, service, &user.slot)?;
             match filter::check(table.get(&node.id)?, &requirements) {
                 Err(Filter::Ready) => return Some("it is not active".to_owned()),

@@ -145,7 +145,9 @@ pub(super) fn preassigned_obstacle(
     if let VolumePlacement::Wait(detail) = choose(table, view, task, (&requirements, now)) {
         return Some(detail);
     }
-    let (kind, here, there) = (volumes::noun(volume), node.name(), view.node(there)?.name());
+    let kind = volumes::noun(volume);
+    let here = node.name();
+    let there = view.node(there)?.name();
     Some(format!(
         "{kind} {volume} is on node {there}, but {}, whose namespaces the task shares, runs on node {here}: let that run on \
          {there}, or move the {kind} (shoal volume --node {there} move {volume} --to {here})",

@@ -95,7 +95,9 @@ impl UpdateProgress {
     /// are skipped as had no running task before the update, but only if a new task needs no more room than an old
     /// one.
     pub(super) fn in_progress_and_skipped(&self, view: &StoreView, service: &Service) -> (usize, usize) {
-        let (mut skipped, mut unplaced, mut idle_before) = (self.skipped, self.unplaced, self.idle_before);
+        let mut skipped = self.skipped;
+        let mut unplaced = self.unplaced;
+        let mut idle_before = self.idle_before;
         for (task, was_idle) in &self.maybe_pinned {
             if view
                 .task(task)

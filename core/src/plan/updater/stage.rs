@@ -134,7 +134,8 @@ fn stage(
             return (Stage::Skipped, false);
         }
         if !service.spec.task.container.mounts.is_empty() {
-            let (task, was_idle) = (newest.id.clone(), !was_serving);
+            let task = newest.id.clone();
+            let was_idle = !was_serving;
             return (Stage::MaybePinned { task, was_idle }, false);
         }
         Stage::Unplaced

@@ -94,7 +94,8 @@ impl Declared {
             configs,
             backups,
         } = spec;
-        let (mut settings, mut objects) = (backup_parts(stack, backups), Parts::new());
+        let mut settings = backup_parts(stack, backups);
+        let mut objects = Parts::new();
         for network in networks.values() {
             match network {
                 StackNetwork::Own(spec) => {

@@ -160,7 +160,8 @@ impl EventBuilder<'_> {
             (EventKind::Removed, _) => vec![plain(EventAction::Remove)],
             (EventKind::Updated, None) => Vec::new(),
             (EventKind::Updated, Some(old)) => {
-                let (was, is) = (&old.status, &task.status);
+                let was = &old.status;
+                let is = &task.status;
                 // If the worker restarted the task itself, the old status belongs to the previous run. Ignore
                 // it.
                 let was = (was.attempt == is.attempt).then_some(was);
@@ -229,7 +230,8 @@ impl EventBuilder<'_> {
         let named = |subject, name: &str| described(subject, name, name, Vec::new(), &Labels::new());
         Some(match object {
             Object::Cluster(cluster) => {
-                let (id, spec) = (cluster.id.as_str(), &cluster.spec);
+                let id = cluster.id.as_str();
+                let spec = &cluster.spec;
                 described(EventSubject::Cluster, id, &spec.name, Vec::new(), &spec.labels)
             }
             Object::Node(node) => {
@@ -243,17 +245,20 @@ impl EventBuilder<'_> {
                 )
             }
             Object::Service(service) => {
-                let (id, spec) = (service.id.as_str(), &service.spec);
+                let id = service.id.as_str();
+                let spec = &service.spec;
                 let stack = self.stack(service.stack.as_ref());
                 described(EventSubject::Service, id, &spec.name, stack, &spec.shown_labels())
             }
             Object::Task(task) => self.describe_task(task),
             Object::Stack(stack) => {
-                let (id, name) = (stack.id.as_str(), &stack.spec.name);
+                let id = stack.id.as_str();
+                let name = &stack.spec.name;
                 described(EventSubject::Stack, id, name, Vec::new(), &Labels::new())
             }
             Object::Network(network) => {
-                let (id, spec) = (network.id.as_str(), &network.spec);
+                let id = network.id.as_str();
+                let spec = &network.spec;
                 let stack = self.stack(network.stack.as_ref());
                 described(EventSubject::Network, id, &spec.name, stack, &spec.labels)
             }
@@ -262,7 +267,8 @@ impl EventBuilder<'_> {
                     PayloadKind::Secret => EventSubject::Secret,
                     PayloadKind::Config => EventSubject::Config,
                 };
-                let (id, spec) = (payload.id.as_str(), &payload.spec);
+                let id = payload.id.as_str();
+                let spec = &payload.spec;
                 let stack = self.stack(payload.stack.as_ref());
                 described(subject, id, &spec.name, stack, &spec.labels)
             }
@@ -437,7 +443,8 @@ fn service_updated(old: &Service, new: &Service) -> Option<Attributes> {
 
 fn node_updated(old: &Node, new: &Node) -> Option<Attributes> {
     let mut changes = Changes::default();
-    let (was, is) = (&old.spec, &new.spec);
+    let was = &old.spec;
+    let is = &new.spec;
     let keys = ["availability.old", "availability.new"];
     changes.add(keys, was.availability, is.availability, |availability| {
         availability.name().to_owned()

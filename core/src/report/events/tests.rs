@@ -149,7 +149,8 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
 
 fn world() -> (World, Service, Node, Task) {
     let ids = &mut IdGen::from_number(1);
-    let (service, node) = (service(ids), node(ids));
+    let service = service(ids);
+    let node = node(ids);
     let task = task(ids, &service, &node);
     let mut world = World {
         store: Store::new(),
@@ -322,7 +323,8 @@ fn standalone_container_is_healthy_only_when_it_says_so() {
 impl World {
     /// Applies changes and describes those that concern each of the nodes.
     fn node_changes(&mut self, changes: Vec<Change>, nodes: [&Node; 2]) -> [String; 2] {
-        let (entry, view) = (self.commit(changes), self.store.snapshot());
+        let entry = self.commit(changes);
+        let view = self.store.snapshot();
         let line = |change: NodeChange| match change {
             NodeChange::Container(what, service) => format!("{what:?} {}", service.spec.name),
             NodeChange::Object(event) => format!("{} {} {:?}", event.kind, event.action, event.attributes),
@@ -340,7 +342,8 @@ impl World {
 fn nodes_get_their_own_containers_and_only_managers_get_services() {
     let (mut world, mut web, worker, _) = world();
     let ids = &mut IdGen::from_number(2);
-    let (mut manager, mut own) = (node(ids), service(ids));
+    let mut manager = node(ids);
+    let mut own = service(ids);
     manager.spec.role = Role::Manager;
     own.spec.name = "own".to_owned();
     standalone(&mut own, &worker);

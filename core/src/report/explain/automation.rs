@@ -21,15 +21,14 @@ pub fn automation(
     now: Timestamp,
     wall: WallTime,
 ) -> Vec<String> {
-    let (spec, mut lines) = (&service.spec.automation, Vec::new());
+    let spec = &service.spec.automation;
+    let mut lines = Vec::new();
     if let Some(it) = &spec.schedule {
         lines.extend(schedule(it, &service.automation.job, wall));
     }
     if let Some(AutoscaleSpec { min, max, .. }) = spec.autoscale {
-        let (count, load) = (
-            service.spec.mode.replicas().unwrap_or_default(),
-            load.unwrap_or("no samples yet"),
-        );
+        let count = service.spec.mode.replicas().unwrap_or_default();
+        let load = load.unwrap_or("no samples yet");
         lines.push(format!("Replicas: {count}, between {min} and {max}: {load}"));
     }
     if let Some(step) = &service.automation.scaled {

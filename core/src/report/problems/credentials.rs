@@ -93,7 +93,8 @@ fn of_user(user: &User, now: WallTime) -> impl Iterator<Item = Problem> {
             .iter()
             .filter(|it| it.kind == kind)
             .max_by_key(|it| it.expires_at)?;
-        let (start, end) = (last.issued_at, last.expires_at);
+        let start = last.issued_at;
+        let end = last.expires_at;
         (end.since(start) > NOTICE && is_expiring(start, end, now)).then(|| {
             let state = if now < end {
                 "is valid until"

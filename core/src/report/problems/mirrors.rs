@@ -14,7 +14,8 @@ const FULL_PERCENT: u32 = 80;
 pub(super) fn all(view: &StoreView) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (name, it) in mirror::all(view) {
-        let (subject, used) = (Subject::Volume(name.clone()), it.primary.report.used_percent);
+        let subject = Subject::Volume(name.clone());
+        let used = it.primary.report.used_percent;
         if status::trouble(view, it).is_some() || (it.has_data() && !it.in_sync) {
             let origin = it
                 .copies()

@@ -97,7 +97,8 @@ fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Time
         "unhealthy" => "a replica fails its health check".to_owned(),
         _ => explain::describe_slot(view, tasks, now).unwrap_or_default(),
     };
-    let (name, (running, desired)) = (&service.spec.name, explain::counts(view, service));
+    let name = &service.spec.name;
+    let (running, desired) = explain::counts(view, service);
     let step = format!("see `shoal service why {name}` and `shoal service logs {name}`");
     let node = tasks.iter().rev().find_map(|it| view.node(it.node.as_ref()?));
     let broken = node.filter(|it| it.status.state != NodeState::Ready || it.conditions().next().is_some());
@@ -180,7 +181,8 @@ fn is_held(view: &StoreView, task: &Task) -> bool {
 }
 
 fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
-    let (name, job) = (&service.spec.name, &service.automation.job);
+    let name = &service.spec.name;
+    let job = &service.automation.job;
     if !service.is_scheduled() || job.suspended {
         return None;
     }
@@ -223,7 +225,8 @@ fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Probl
 }
 
 fn of_update(view: &StoreView, service: &Service, subject: &Subject) -> Option<Problem> {
-    let (name, update) = (&service.spec.name, service.update.as_ref()?);
+    let name = &service.spec.name;
+    let update = service.update.as_ref()?;
     matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused).then(|| {
         let remedy = second_writers::check_rollback(view, service)
             .err()

@@ -77,7 +77,9 @@ pub(super) fn check_network(view: &StoreView, node: &NodeId, spec: &NetworkSpec)
 /// Returns the node's containers, their published ports and the size of their specs. A removed container
 /// counts until its tasks are deleted, since the node can delay that by not reporting them.
 fn usage(view: &StoreView, node: &NodeId) -> [usize; 3] {
-    let (mut containers, mut ports, mut bytes) = (0, 0, 0);
+    let mut containers = 0;
+    let mut ports = 0;
+    let mut bytes = 0;
     for container in view.containers_of_node(node) {
         containers += 1;
         ports += container.endpoint.ports.len();

@@ -34,7 +34,8 @@ pub(super) struct ExistingUses<'a> {
 
 impl<'a> ExistingUses<'a> {
     pub(super) fn of(view: &'a StoreView, rights: &UserRights) -> Self {
-        let (mut uses, mut own_files) = (Self::default(), BTreeSet::new());
+        let mut uses = Self::default();
+        let mut own_files = BTreeSet::new();
         for service in view.services() {
             uses.volumes.extend(VolumeClaim::of_service(view, service));
             if let Some(target) = service.spec.task.container.shares_with() {

@@ -16,7 +16,8 @@ const RULE_HOURS: [u64; 6] = [0, 1, 24, 7 * 24, 28 * 24, 365 * 24];
 
 /// Rejects a request after which an existing backup could expire earlier.
 pub(crate) fn check_retention(before: &StoreView, after: &StoreView) -> Verdict {
-    let (old, new) = (Coverage::of(before), Coverage::of(after));
+    let old = Coverage::of(before);
+    let new = Coverage::of(after);
     if old == new {
         return Ok(());
     }

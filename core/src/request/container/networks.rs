@@ -31,7 +31,8 @@ pub(super) fn connect(
     standalone: &StandaloneSpec,
     used: &NetworkUse,
 ) -> PlanResult<bool> {
-    let (view, node) = (tx.base(), &standalone.node);
+    let view = tx.base();
+    let node = &standalone.node;
     let network = find_on(view, node, &used.network)?;
     let mut spec = service.spec.clone();
     match spec.task.container.network {
@@ -50,7 +51,8 @@ pub(super) fn connect(
         .position(|other| refers_to(view, node, other, network))
     {
         Some(_) if is_running => {
-            let (name, network) = (&service.spec.name, &network.spec.name);
+            let name = &service.spec.name;
+            let network = &network.spec.name;
             let message = format!("{name} is already attached to network {network}");
             return Err(Rejection::new(RejectionCode::Conflict, message));
         }
@@ -70,7 +72,8 @@ pub(super) fn disconnect(
     standalone: &StandaloneSpec,
     reference: &str,
 ) -> PlanResult<bool> {
-    let (view, node) = (tx.base(), &standalone.node);
+    let view = tx.base();
+    let node = &standalone.node;
     let found = find_on(view, node, reference);
     let mut spec = service.spec.clone();
     spec.task.networks = explicit_networks(service);
@@ -80,7 +83,8 @@ pub(super) fn disconnect(
         Err(_) => used.network != reference,
     });
     if spec.task.networks.len() == before {
-        let (id, name) = (container_id(&service.id), &found?.spec.name);
+        let id = container_id(&service.id);
+        let name = &found?.spec.name;
         let message = format!("container {id} is not connected to the network {name}");
         return Err(Rejection::new(RejectionCode::Conflict, message));
     }

@@ -30,7 +30,8 @@ pub(in crate::request) fn deploy(
     probes: &Probes,
     is_development: bool,
 ) -> PlanResult<Response> {
-    let (mut response, mut probes) = (crate::request::write(tx, request)?, probes.clone());
+    let mut response = crate::request::write(tx, request)?;
+    let mut probes = probes.clone();
     let Response::Stack {
         settings, findings, ..
     } = &mut response
@@ -90,7 +91,8 @@ pub(super) fn set(
             ),
         ));
     }
-    let (view, size) = (tx.view.clone(), size.next_multiple_of(1 << 20));
+    let view = tx.view.clone();
+    let size = size.next_multiple_of(1 << 20);
     if let Some(old) = mirror::of(&view, name) {
         update(tx, name, |it| grow(&view, it, size, probes))?;
         let detail =
@@ -154,7 +156,8 @@ fn reserve(view: &StoreView, node: &NodeId, bytes: u64, probes: &mut Probes) -> 
 }
 
 fn create(tx: &mut Transaction<'_>, name: &str, size: u64, probes: &mut Probes) -> Result<Mirror, String> {
-    let (view, group) = (&tx.view, Group::of(&tx.view, name));
+    let view = &tx.view;
+    let group = Group::of(&tx.view, name);
     check_mounts(view, name)?;
     let holders = Vec::from_iter(
         view.nodes()

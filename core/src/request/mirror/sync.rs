@@ -25,7 +25,8 @@ pub struct MirrorSync {
 }
 
 pub(super) fn apply(tx: &mut Transaction<'_>, name: &str, message: &MirrorSync) -> PlanResult<()> {
-    let (view, node) = (tx.base(), &message.node);
+    let view = tx.base();
+    let node = &message.node;
     check_capacity(view, name)?;
     let known = message
         .known

@@ -79,7 +79,8 @@ pub(super) fn allocate(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> PlanResu
 /// Stores the requested subnets. The first of each family becomes the primary one. A family without any
 /// keeps the subnets that it inherited.
 fn set_requested(status: &mut NetworkStatus, subnets: &[IpNet]) {
-    let (mut v4, mut v6) = (None, None);
+    let mut v4 = None;
+    let mut v6 = None;
     let is_requested = |is_v4| subnets.iter().any(|subnet| subnet.addr().is_ipv4() == is_v4);
     status
         .more

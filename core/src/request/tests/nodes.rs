@@ -31,7 +31,8 @@ impl Nodes {
         node.id = NodeId::mint(&mut self.ids);
         node.spec.role = role;
         node.status.state = NodeState::Unknown;
-        let (hostname, address) = (hostname.to_owned(), address.to_owned());
+        let hostname = hostname.to_owned();
+        let address = address.to_owned();
         let id = node.id.clone();
         (
             id,
@@ -177,7 +178,8 @@ fn manager_address_and_raft_id_are_unique() {
 #[test]
 fn removed_node_is_revoked_for_certificate_lifetime() {
     let (mut nodes, _) = Nodes::new();
-    let (worker, manager) = (nodes.join(Role::Worker), nodes.join(Role::Manager));
+    let worker = nodes.join(Role::Worker);
+    let manager = nodes.join(Role::Manager);
     nodes.assert_rejected(&remove(&manager, false), "shoal node demote");
     nodes.assert_rejected(&remove(&worker, false), "is not down");
     nodes.world.execute(&remove(&worker, true));

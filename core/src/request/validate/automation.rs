@@ -135,7 +135,8 @@ fn autoscale(errors: &mut FieldErrors, spec: &ServiceSpec, scaling: &AutoscaleSp
 }
 
 fn affinity(errors: &mut FieldErrors, spec: &ServiceSpec, rules: &Affinity) {
-    let (field, count) = ("automation.affinity", rules.services().count());
+    let field = "automation.affinity";
+    let count = rules.services().count();
     if count == 0 || count > MAX_RULES {
         return errors.expected(field, &format!("rules about 1 to {MAX_RULES} services"), count);
     }

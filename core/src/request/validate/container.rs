@@ -44,7 +44,8 @@ const MAX_LOG_FILES: u32 = 1000;
 
 /// Validates a service's task spec. `service_labels` are the labels visible to templates.
 pub(super) fn check(errors: &mut FieldErrors, service: &ServiceSpec, service_labels: Labels) {
-    let (task, is_standalone) = (&service.task, service.own.is_some());
+    let task = &service.task;
+    let is_standalone = service.own.is_some();
     let spec = &crate::model::templates::expand_sample(&mut errors.list, &task.container, service_labels);
     image(
         errors,
@@ -396,7 +397,8 @@ fn generic(errors: &mut FieldErrors, task: &TaskSpec) {
 }
 
 fn resources(errors: &mut FieldErrors, task: &TaskSpec) {
-    let (reserved, limits) = (&task.reservations, &task.container.limits);
+    let reserved = &task.reservations;
+    let limits = &task.container.limits;
     for (field, cpu) in [
         ("reservations", Some(reserved.cpu)),
         ("container.limits", limits.cpu),

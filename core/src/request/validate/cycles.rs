@@ -15,7 +15,8 @@ pub(super) struct Components<'a> {
 
 impl<'a> Components<'a> {
     pub(super) fn of(edges: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        let (mut forward, mut backward) = (Graph::new(), Graph::new());
+        let mut forward = Graph::new();
+        let mut backward = Graph::new();
         for (from, to) in edges {
             forward.entry(from).or_default().push(to);
             backward.entry(to).or_default().push(from);
@@ -40,7 +41,8 @@ impl<'a> Components<'a> {
 }
 
 fn postorder<'a>(graph: &Graph<'a>) -> Vec<&'a str> {
-    let (mut order, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut order = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut open: Vec<(&str, bool)> = graph.keys().map(|vertex| (*vertex, false)).collect();
     while let Some((vertex, is_finished)) = open.pop() {
         if is_finished {

@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn external_cas_have_urls_and_one_root() {
-        let (root, other) = (pem("AAAA"), pem("BBBB"));
+        let root = pem("AAAA");
+        let other = pem("BBBB");
         let with_key = format!("{root}-----BEGIN PRIVATE KEY-----\nCCCC\n-----END PRIVATE KEY-----\n");
         let chain = format!("{root}{other}");
         for (cas, expected) in [

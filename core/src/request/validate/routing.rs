@@ -65,7 +65,8 @@ pub(super) fn service(errors: &mut FieldErrors, spec: &ServiceSpec) {
 }
 
 fn port_sources(errors: &mut FieldErrors, spec: &ServiceSpec) {
-    let (field, sources) = ("routing.publish_from", &spec.routing.publish_from);
+    let field = "routing.publish_from";
+    let sources = &spec.routing.publish_from;
     let is_unused = |it: &&PortSource| !spec.ports.iter().any(|port| it.applies_to(port.target));
     if sources.len() > MAX_PORT_SOURCES {
         errors.expected(
@@ -260,7 +261,8 @@ fn canary(errors: &mut FieldErrors, spec: &ServiceSpec, canary: &CanarySpec) {
 }
 
 fn probe(errors: &mut FieldErrors, spec: &ServiceSpec, probe: &NetworkProbe) {
-    let (field, container) = ("task.container.probe", &spec.task.container);
+    let field = "task.container.probe";
+    let container = &spec.task.container;
     if probe.port == 0 {
         errors.expected(field, "a port from 1 to 65535", 0);
     }

@@ -41,10 +41,8 @@ pub(super) fn check(errors: &mut FieldErrors, spec: &ContainerSpec) {
         ("masked_paths", &spec.sandbox.masked_paths),
         ("read_only_paths", &spec.sandbox.read_only_paths),
     ] {
-        let (field, paths) = (
-            format!("task.container.sandbox.{name}"),
-            paths.as_deref().unwrap_or_default(),
-        );
+        let field = format!("task.container.sandbox.{name}");
+        let paths = paths.as_deref().unwrap_or_default();
         if paths.len() > MAX_ITEMS {
             errors.expected(field, "at most 4096", paths.len());
             continue;

@@ -41,7 +41,8 @@ pub(crate) fn service_of_stack(spec: &ServiceSpec, stack: Option<&str>) -> Vec<F
         match spec.own {
             Some(_) => names::check_container(&mut errors, "name", &spec.name),
             None if stack.is_some() && spec.name.len() > MAX_NAME => {
-                let (name, excess) = (&spec.name, spec.name.len() - MAX_NAME);
+                let name = &spec.name;
+                let excess = spec.name.len() - MAX_NAME;
                 let message = format!(
                     "the full name {name:?} exceeds the limit of {MAX_NAME} characters by {excess}; shorten the name of the \
                      stack or of the service"

@@ -33,7 +33,8 @@ pub(super) fn prepare(tx: &mut Transaction<'_>, operation: &mut VolumeOperation)
 /// Returns the replica's identity, or that of the backup if the cluster does not know the replica. A copy gets a
 /// new one.
 fn restored_identity(tx: &mut Transaction<'_>, target: &Node, volume: &OperationVolume) -> Option<DataId> {
-    let (name, backup) = (&volume.name, volume.backup.as_ref()?);
+    let name = &volume.name;
+    let backup = volume.backup.as_ref()?;
     if volume.data.is_some() || is_in_place(target, volume) {
         return volume.data.clone();
     }

@@ -229,7 +229,9 @@ fn one_line(text: &str) -> String {
 }
 
 fn fail(tx: &mut Transaction<'_>, operation: &mut VolumeOperation, error: &str) {
-    let (error, now, view) = (one_line(error), tx.wall, tx.base());
+    let error = one_line(error);
+    let now = tx.wall;
+    let view = tx.base();
     set_stalled(tx, operation, false);
     for volume in &operation.volumes {
         match operation.kind {
@@ -279,7 +281,8 @@ fn complete(tx: &mut Transaction<'_>, operation: &mut VolumeOperation, backups: 
         ..*backup
     });
     for volume in &mut operation.volumes {
-        let (name, replica) = (&volume.name, volume.replica);
+        let name = &volume.name;
+        let replica = volume.replica;
         let store = volume.policy.as_ref().map_or("", |policy| policy.store.as_str());
         match operation.kind {
             OperationKind::Backup => {
@@ -328,7 +331,8 @@ fn install(
     target: &Node,
     reason: StaleReason,
 ) -> PlanResult<()> {
-    let (view, name) = (tx.base(), &volume.name);
+    let view = tx.base();
+    let name = &volume.name;
     let has_data = reason == StaleReason::Moved || volume.backup.is_some();
     if has_data && !volumes::reports(target, name) {
         let message = format!("node {} has not reported volume {name}", target.name());

@@ -34,7 +34,8 @@ pub fn of_driver(name: &str, driver: &VolumeDriver) -> Option<String> {
 
 /// Returns the warnings for giving a volume a policy of its own. `is_new` is whether the caller creates the volume next.
 pub fn of_volume_policy(view: &StoreView, name: &str, policy: &BackupPolicy, is_new: bool) -> Vec<String> {
-    let absent = (!DataName::parse(name).exists(view)).then(|| { let (services, survey) = (Vec::from_iter(view.services().map(|it| &**it)), Survey::default());
+    let absent = (!DataName::parse(name).exists(view)).then(|| { let services = Vec::from_iter(view.services().map(|it| &**it));
+let survey = Survey::default();
         let mounts = DataMount::all(&services, &survey);
         match mounts.iter().filter(|it| it.name == name).find_map(|it| it.external.as_ref()) {
             Some(reason) => Some(not_on_disk(name, reason)),
@@ -61,7 +62,8 @@ pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding
     let Some(stack) = review.stack.map(|stack| &stack.spec) else {
         return Vec::new();
     };
-    let (view, backups) = (review.after, &stack.backups);
+    let view = review.after;
+    let backups = &stack.backups;
     let all = DataMount::all(&review.peers, survey);
     let mut warnings = BTreeSet::new();
     for mount in DataMount::all(&review.services, survey) {
@@ -109,7 +111,8 @@ fn of_mount(
     survey: &Survey,
     policy: &BackupPolicy,
 ) -> Option<String> {
-    let (name, subject) = (mount.name, subject(mount.name));
+    let name = mount.name;
+    let subject = subject(mount.name);
     if let Some(reason) = &mount.external {
         return Some(not_on_disk(name, reason));
     }

@@ -30,7 +30,8 @@ pub(super) fn findings(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding>
         survey,
         mounts,
     };
-    let (mut warnings, mut reported) = (Vec::new(), Vec::<&str>::new());
+    let mut warnings = Vec::new();
+    let mut reported = Vec::<&str>::new();
     for location in BTreeSet::from_iter(layout.mounts.iter().map(|it| it.location)) {
         let users = Vec::from_iter(
             layout
@@ -58,7 +59,9 @@ pub(super) fn findings(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding>
 
 /// Describes why the scheduler will find no node that has all the data of the service's first replica.
 fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
-    let (slot, spec, name) = (Slot::Replica(1), &service.spec.task, &service.spec.name);
+    let slot = Slot::Replica(1);
+    let spec = &service.spec.task;
+    let name = &service.spec.name;
     let names = names(view, (&service.id, &slot), None, spec);
     if names.is_empty() || service.spec.mode.is_global() || max_tasks(service) == 0 {
         return None;
@@ -75,7 +78,8 @@ fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
             return None;
         }
         let node = view.node(&location.node)?;
-        let (first, here) = (location.volume, node.name());
+        let first = location.volume;
+let here = node.name();
         if !is_allowed(node, spec) {
             return Some(format!(
                 "{name} mounts {first} on node {here}, which its constraints exclude, so its task waits; use \
@@ -133,7 +137,9 @@ impl<'a> Layout<'a> {
 
     /// Returns the services whose first replicas run on the same node as this one's.
     fn group(&self, first: &'a Service) -> Vec<&'a Service> {
-        let (mut group, mut seen, mut next) = (vec![first], BTreeSet::from([&first.id]), 0);
+        let mut group = vec![first];
+        let mut seen = BTreeSet::from([&first.id]);
+        let mut next = 0;
         let mut followed = BTreeSet::new();
         while let Some(&service) = group.get(next) {
             let own = self

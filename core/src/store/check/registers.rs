@@ -90,7 +90,8 @@ fn check_register<V: Debug>(values: &BTreeMap<V, ValueHistory>) -> Result<(), St
     let mut held: Vec<_> = values.iter().filter(|(_, history)| history.is_held()).collect();
     held.sort_by_key(|(_, history)| history.first_response);
     for pair in held.windows(2) {
-        let ((first, one), (second, other)) = (pair[0], pair[1]);
+        let (first, one) = pair[0];
+        let (second, other) = pair[1];
         if other.first_response < one.last_invocation {
             return Err(contradiction((first, one), (second, other)));
         }
@@ -109,7 +110,8 @@ fn check_register<V: Debug>(values: &BTreeMap<V, ValueHistory>) -> Result<(), St
 }
 
 fn contradiction<V: Debug>(held: (&V, &ValueHistory), other: (&V, &ValueHistory)) -> String {
-    let ((held, around), (other, between)) = (held, other);
+    let (held, around) = held;
+    let (other, between) = other;
     format!(
         "{held:?} was there at {} and was still returned by a read invoked at {}; {other:?} was there \
          at {} in between",

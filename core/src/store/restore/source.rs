@@ -35,7 +35,9 @@ impl SourceStore {
             [store] => Self {
                 updated: Some(BackupStore { location: location.clone(), ..store.clone() }),
                 warning: (best != Some((true, true))).then(|| {
-                    let (name, old, new) = (&store.name, address(&store.location), address(location));
+                    let name = &store.name;
+let old = address(&store.location);
+let new = address(location);
                     format!("the backup store {name} is now {new} instead of {old}; every node must be able to reach it")
                 }),
             },

@@ -62,7 +62,8 @@ impl<'t, C: TypeCheck> Parser<'t, C> {
         dot: C::Type,
         depth: usize,
     ) -> Result<(Vec<Command>, C::Type), String> {
-        let (mut commands, mut piped) = (Vec::new(), None);
+        let mut commands = Vec::new();
+        let mut piped = None;
         loop {
             let (command, kind) = self.command(tokens, piped, dot, depth)?;
             commands.push(command);
@@ -128,7 +129,8 @@ impl<'t, C: TypeCheck> Parser<'t, C> {
         dot: C::Type,
         depth: usize,
     ) -> Result<(Vec<Operand>, Vec<C::Type>), String> {
-        let (mut operands, mut kinds) = (Vec::new(), Vec::new());
+        let mut operands = Vec::new();
+        let mut kinds = Vec::new();
         while !matches!(tokens, [] | [Token::Punct('|' | ')'), ..]) {
             let (operand, kind) = self.operand(tokens, dot, depth)?;
             operands.push(operand);

@@ -42,7 +42,8 @@ impl Rig {
 
     /// Applies a load in hundredths of CPUs and of requests, and returns the counts that the autoscaler sets.
     fn load(&mut self, seconds: u64, cpu: u64, requests: u64) -> Vec<u32> {
-        let (step, mut counts) = (SAMPLE_INTERVAL.as_secs(), Vec::new());
+        let step = SAMPLE_INTERVAL.as_secs();
+        let mut counts = Vec::new();
         for _ in 0..seconds / step {
             self.world.pass(SAMPLE_INTERVAL);
             let (node, query) = load_queries(self.world.view()).pop_first().unwrap();

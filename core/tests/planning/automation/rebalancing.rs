@@ -93,7 +93,8 @@ proptest! {
             placement.preferences.extend(by_zone.then(|| Preference::Spread("node.labels.zone".to_owned())));
         });
         new.chars().for_each(|zone| join(&mut world, zone));
-        let (before, moves) = (spread(&world, "web"), planned(&world));
+        let before = spread(&world, "web");
+let moves = planned(&world);
         run(&mut world, &rebalance());
         assert_explains(&world, "web", &format!("completed, {moves} moved"));
         let after = spread(&world, "web");

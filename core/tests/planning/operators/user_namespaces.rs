@@ -31,7 +31,8 @@ fn private(container: &mut ContainerSpec) {
 
 #[test]
 fn the_default_is_stored_and_only_an_administrator_overrides_it() {
-    let (mut world, host) = (fixture(), Some(UserNamespace::Host));
+    let mut world = fixture();
+    let host = Some(UserNamespace::Host);
     let state = |world: &World| (web(world).revision, web(world).spec.task.container.user_namespace);
     for mode in [None, host] {
         as_operator(&mut world, with_mode(mode)).unwrap();

@@ -233,7 +233,8 @@ fn an_added_service_gets_no_empty_copy_of_a_volume_on_another_node() {
             "{}",
             why(&world, "s_dump")
         );
-        let (view, stack) = (world.view(), world.view().stack_by_name("s").unwrap());
+        let view = world.view();
+        let stack = world.view().stack_by_name("s").unwrap();
         let findings = DataReview::of_stack(view, view, &stack.id)
             .unwrap()
             .findings(&Survey::default());

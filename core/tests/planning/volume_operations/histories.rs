@@ -127,7 +127,8 @@ fn stalls_and_failed_retention_are_recorded() {
     let id = start(&mut world, request).unwrap();
     advance(&mut world, &id, OperationProgress::Stalled(true));
     assert!(replica(&world).backup.stalled);
-    let (name, error) = ("data".to_owned(), "denied".to_owned());
+    let name = "data".to_owned();
+    let error = "denied".to_owned();
     advance(
         &mut world,
         &id,

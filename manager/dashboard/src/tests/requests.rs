@@ -67,7 +67,8 @@ async fn only_the_dashboards_origin_opens_a_socket() {
 
 #[tokio::test]
 async fn sockets_without_a_login_are_limited_and_do_not_block_the_tunnel() {
-    let (rig, mut responses) = (Rig::new(), Vec::new());
+    let rig = Rig::new();
+    let mut responses = Vec::new();
     for _ in 0..33 {
         responses.push(handshake(rig.connect(Entrance::Proxy), "ops.test", "https://ops.test").await);
     }
@@ -77,7 +78,9 @@ async fn sockets_without_a_login_are_limited_and_do_not_block_the_tunnel() {
 
 #[tokio::test]
 async fn a_tunnel_passes_on_its_callers_address_but_not_its_identity() {
-    let (mut rig, (near, far), address) = (Rig::new(), tokio::io::duplex(1024), IpAddr::from([192, 0, 2, 7]));
+    let mut rig = Rig::new();
+    let (near, far) = tokio::io::duplex(1024);
+    let address = IpAddr::from([192, 0, 2, 7]);
     let (reader, mut writer) = tokio::io::split(far);
     let mut request = tonic::Request::new(ReaderStream::new(reader).map(|chunk| v1::ForwardedData {
         data: chunk.unwrap().into(),

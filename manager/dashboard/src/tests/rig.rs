@@ -55,9 +55,11 @@ impl Authenticator for FakeAuthenticator {
 impl Rig {
     /// Creates a manager that answers `WhoAmI`, and leaves other calls to the test.
     pub(super) fn new() -> Self {
-        let ((sender, calls), revoked) = (mpsc::channel(1024), CancellationToken::new());
+        let (sender, calls) = mpsc::channel(1024);
+        let revoked = CancellationToken::new();
         let manager = service_fn(move |request: Request<_>| {
-            let (sender, is_answered) = (sender.clone(), request.uri().path().ends_with("/WhoAmI"));
+            let sender = sender.clone();
+            let is_answered = request.uri().path().ends_with("/WhoAmI");
             let handler = service_fn(move |request| {
                 let (responses, stream) = mpsc::channel(1);
                 match is_answered {

@@ -33,7 +33,8 @@ fn code(frame: &Value) -> &str {
 
 #[tokio::test]
 async fn a_failed_login_closes_the_socket() {
-    let (rig, mut tabs) = (Rig::new(), Vec::new());
+    let rig = Rig::new();
+    let mut tabs = Vec::new();
     for _ in 0..Quota::SessionsOf(String::new()).limit() {
         tabs.push(rig.log_in().await);
     }
@@ -127,7 +128,8 @@ async fn a_call_waits_for_acknowledgements_without_blocking_others() {
     // An acknowledgement in advance does not widen the window.
     browser.send(json!({"id": 1, "ack": true})).await;
     browser.send(watch(2)).await;
-    let (first, second) = (rig.next_call().await, rig.next_call().await);
+    let first = rig.next_call().await;
+    let second = rig.next_call().await;
     for _ in 0..WINDOW {
         first.send(&resync(20_000)).await;
         assert_eq!(browser.receive().await["id"], 1);
@@ -147,7 +149,9 @@ async fn a_client_that_stops_reading_is_not_buffered_for_and_can_be_revoked() {
     let mut rig = Rig::new();
     let mut browser = rig.log_in().await;
     browser.send(watch(1)).await;
-    let (call, mut taken, ack) = (rig.next_call().await, 0, json!({"id": 1, "ack": true}));
+    let call = rig.next_call().await;
+    let mut taken = 0;
+    let ack = json!({"id": 1, "ack": true});
     for _ in 0..1000 {
         taken += usize::from(
             call.responses

@@ -26,7 +26,8 @@ impl Pair {
     }
 
     fn change(&mut self, token: u64, change: MemberChange) {
-        let (token, force) = (Token(token), false);
+        let token = Token(token);
+        let force = false;
         self.leader.step(Input::ChangeMembers { token, change, force });
         self.leader.sync();
     }
@@ -45,7 +46,8 @@ impl Pair {
         self.leader.settle();
         self.joining.settle();
         loop {
-            let (to_joining, to_leader) = (take_messages(&mut self.leader), take_messages(&mut self.joining));
+            let to_joining = take_messages(&mut self.leader);
+            let to_leader = take_messages(&mut self.joining);
             if to_joining.is_empty() && to_leader.is_empty() {
                 return;
             }
@@ -54,7 +56,8 @@ impl Pair {
                 self.joining.step(Input::Raft(Box::new(message)));
                 self.joining.sync();
                 if is_snapshot {
-                    let (member, delivered) = (8, true);
+                    let member = 8;
+                    let delivered = true;
                     self.leader.step(Input::SnapshotSent { member, delivered });
                 }
             }

@@ -74,7 +74,8 @@ fn misplace(bug: PlantedBug, view: &StoreView, task: &Task) -> Option<Task> {
     if !is_placed {
         return None;
     }
-    let (spec, mut next) = (&view.service(&task.service)?.spec, task.clone());
+    let spec = &view.service(&task.service)?.spec;
+    let mut next = task.clone();
     if bug == PlantedBug::DataIgnored && volume_of(&spec.task).is_some() && task.sequence > 1 {
         let other = view
             .nodes()
@@ -94,7 +95,8 @@ fn misplace(bug: PlantedBug, view: &StoreView, task: &Task) -> Option<Task> {
 
 /// Leaves a scheduled time unhandled. When the planner then skips that time because it has a run, starts another one.
 fn forget_time(view: &StoreView, service: &Service) -> Option<Service> {
-    let (old, mut next) = (&view.service(&service.id)?.automation.job, service.clone());
+    let old = &view.service(&service.id)?.automation.job;
+    let mut next = service.clone();
     let job = &mut next.automation.job;
     let due = std::mem::replace(&mut job.handled_until, old.handled_until);
     let ended = (old.runs.last()).filter(|run| run.due == Some(due) && run.state != RunState::Running);

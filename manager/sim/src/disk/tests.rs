@@ -83,7 +83,8 @@ impl Pair {
     }
 
     fn hard_state(&self) -> Option<HardState> {
-        let (term, commit) = (self.term, self.commit);
+        let term = self.term;
+        let commit = self.commit;
         Some(HardState {
             term,
             vote: 1,
@@ -154,7 +155,8 @@ impl Pair {
             index: self.last,
             term: self.term,
         };
-        let (data, hard_state) = (b"state".to_vec(), self.hard_state());
+        let data = b"state".to_vec();
+        let hard_state = self.hard_state();
         let conf_state = metadata.conf_state.clone();
         let snapshot = Some(Snapshot {
             data,
@@ -201,7 +203,8 @@ fn open(dir: &Path) -> Storage {
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_dir() {
             copy(&from, &to);
         } else {

@@ -65,7 +65,8 @@ impl Project {
             Sidecar,
             Agent,
         ];
-        let (mut roles, mut services) = (Vec::new(), Vec::new());
+        let mut roles = Vec::new();
+        let mut services = Vec::new();
         for part in 0..rng.between(2, 5) {
             let role = *rng
                 .pick(if part == 0 { &first[..] } else { &later[..] })
@@ -154,10 +155,8 @@ impl Project {
 
 /// Ties a service to an earlier one.
 fn relate(spec: &mut ServiceSpec, role: Role, (part, other): (u64, Role), rng: &mut Rng) {
-    let (name, keeps_running) = (
-        format!("part{part}"),
-        matches!(other, Role::Cache | Role::Site | Role::Database),
-    );
+    let name = format!("part{part}");
+    let keeps_running = matches!(other, Role::Cache | Role::Site | Role::Database);
     if role == Role::Sidecar && keeps_running {
         spec.task.container.network = NetworkMode::Service;
         spec.task.container.network_service = Some(name);

@@ -82,7 +82,8 @@ impl Fleet {
     /// Opens sessions on the leader for the given nodes. All of this work runs in the managers' loops.
     pub fn connect(&mut self, numbers: Range<usize>) {
         for (node, description) in &self.nodes[numbers] {
-            let (node, description) = (node.clone(), Box::new(description.clone()));
+            let node = node.clone();
+            let description = Box::new(description.clone());
             self.cluster
                 .inputs
                 .push_back((self.leader, Input::SessionOpened { node, description }));
@@ -176,7 +177,8 @@ fn report(task: &Task, state: TaskState) -> TaskReport {
 }
 
 fn wire_round_trip(sent: Assignments) -> FleetResult<Assignments> {
-    let (mut joiner, mut received) = (AssignmentsJoiner::default(), None);
+    let mut joiner = AssignmentsJoiner::default();
+    let mut received = None;
     for part in split_assignments(sent) {
         received = joiner.take(part)?;
     }

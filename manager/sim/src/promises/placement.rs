@@ -82,11 +82,9 @@ fn accepts(view: &StoreView, service: &Service, node: &Node) -> bool {
 
 /// Returns whether the rules of the first service allow the node of the second.
 fn allows((service, here): (&Service, &Node), (other, there): (&Service, &Node)) -> bool {
-    let (rules, name, volume) = (
-        &service.spec.automation.affinity,
-        &other.spec.name,
-        volume_of(&service.spec.task),
-    );
+    let rules = &service.spec.automation.affinity;
+    let name = &other.spec.name;
+    let volume = volume_of(&service.spec.task);
     let zone = |node: &Node| {
         node.description
             .as_ref()

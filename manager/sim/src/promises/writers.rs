@@ -32,7 +32,8 @@ pub(crate) fn check_start(view: &StoreView, worker: &Worker, process: &Process) 
 }
 
 fn is_declared(view: &StoreView, volume: &str, new: &Process, old: &Process) -> bool {
-    let (service, other) = (view.service(&new.service), view.service(&old.service));
+    let service = view.service(&new.service);
+    let other = view.service(&old.service);
     if new.service != old.service {
         return service.zip(other).is_some_and(|(service, other)| {
             mounts(service, volume) && mounts(other, volume) && original_name(service) != original_name(other)

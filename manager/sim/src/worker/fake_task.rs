@@ -71,7 +71,8 @@ fn writer(assignment: &TaskAssignment) -> Writer {
 
 impl FakeTask {
     pub(super) fn new(assignment: &TaskAssignment, hold_until: u64, now: u64) -> Self {
-        let (task, container) = (&assignment.task, &assignment.spec.container);
+        let task = &assignment.task;
+        let container = &assignment.spec.container;
         let duration = container
             .env
             .get(DURATION_VARIABLE)

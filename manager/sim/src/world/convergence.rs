@@ -93,7 +93,8 @@ impl World {
     pub(super) fn describe_members(&self) -> String {
         let describe = |index: usize| {
             let member = &self.members[index];
-            let (id, votes) = (member.id, member.is_voter);
+            let id = member.id;
+            let votes = member.is_voter;
             match &member.machine {
                 Some(machine) => format!(
                     "member {id} (votes: {votes}) is in term {} at entry {} and knows members {:?}",

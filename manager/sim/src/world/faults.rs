@@ -187,7 +187,8 @@ impl World {
     fn cut_one_way(&mut self) {
         self.counters.fault(Fault::OneWayPartition);
         let time = self.rng.between(300 * MS, 6000 * MS);
-        let (a, b) = (self.any_member(), self.any_member());
+        let a = self.any_member();
+        let b = self.any_member();
         self.cut_for(Endpoint::Member(a), Endpoint::Member(b), time);
     }
 

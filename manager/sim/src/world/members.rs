@@ -350,7 +350,8 @@ impl World {
         let Some(machine) = &self.members[index].machine else {
             return;
         };
-        let (applied, term) = (machine.applied(), machine.term());
+        let applied = machine.applied();
+        let term = machine.term();
         self.trace.add((self.now, index, applied, term, outputs.len()));
         if machine.is_leader() {
             let result = self.history.record_leader(term, index as u64 + 1);
@@ -367,7 +368,8 @@ impl World {
         let Some(machine) = &self.members[index].machine else {
             return;
         };
-        let (view, digest) = (machine.view(), machine.digest());
+        let view = machine.view();
+        let digest = machine.digest();
         self.trace.add(digest);
         if view.version() > self.members[index].newest_format {
             self.check(Err(format!(

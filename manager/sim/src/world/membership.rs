@@ -138,7 +138,8 @@ impl World {
         if self.membership.is_settled() && self.active_members().count() == size {
             return Ok(());
         }
-        let (change, last_error) = (&self.membership.change, &self.membership.last_error);
+        let change = &self.membership.change;
+        let last_error = &self.membership.last_error;
         let members = self.describe_members();
         Err(format!(
             "the operator asked for {size} members; next change is {change:?}, last error was \

@@ -42,7 +42,8 @@ impl World {
         } else {
             let is_outbound = self.rng.chance(500);
             for member in 0..self.members.len() {
-                let (worker, member) = (Endpoint::Worker(worker), Endpoint::Member(member));
+                let worker = Endpoint::Worker(worker);
+                let member = Endpoint::Member(member);
                 let (from, to) = if is_outbound {
                     (worker, member)
                 } else {

@@ -198,7 +198,8 @@ impl World {
 
     /// Sends a snapshot's next chunk. The sender is notified of the transfer's result.
     pub(super) fn send_chunk(&mut self, mut transfer: Box<SnapshotTransfer>) {
-        let (from, to) = (transfer.from, member_index(transfer.message.to));
+        let from = transfer.from;
+        let to = member_index(transfer.message.to);
         if self.members[from].incarnation != transfer.incarnation {
             return;
         }

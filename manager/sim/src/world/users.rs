@@ -75,7 +75,8 @@ impl World {
         else {
             return;
         };
-        let (view, workers) = (&self.history.view, &mut self.workers);
+        let view = &self.history.view;
+        let workers = &mut self.workers;
         let mut run = |node: &_, action| {
             self.worker_of
                 .get(node)
@@ -158,7 +159,8 @@ impl World {
             .network
             .datagram(&mut self.rng, self.now, link, &mut self.counters)
         {
-            let (operation, result) = (Box::new(operation.clone()), Box::new(result.clone()));
+            let operation = Box::new(operation.clone());
+            let result = Box::new(result.clone());
             self.schedule_at(
                 at,
                 Event::WriteReply {

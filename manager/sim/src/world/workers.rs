@@ -49,7 +49,8 @@ impl World {
             let Some(session) = &self.workers[index].session else {
                 return;
             };
-            let (member, id) = (session.member, session.id);
+            let member = session.member;
+            let id = session.id;
             let link = (Endpoint::Worker(index), Endpoint::Member(member));
             match self.network.stream(&mut self.rng, self.now, link) {
                 Some(at) => {
@@ -194,7 +195,8 @@ impl World {
             return;
         };
         self.counters.fault(Fault::SessionBroken);
-        let (member, session) = (session.member, session.id);
+        let member = session.member;
+        let session = session.id;
         let delay = self.rng.between(MS, 1000 * MS);
         self.schedule_after(
             delay,

@@ -17,7 +17,8 @@ pub(super) fn of_node(view: &StoreView, request: v1::UpdateNodeRequest) -> Optio
     let new = NodeSpec::try_from(request.spec?).ok()?;
     let mut changes = vec![format!("{:?}, {:?}", new.role, new.availability).to_lowercase()];
     if let Ok(old) = resolve::node(view, &request.reference) {
-        let (old, new) = (to_value(&old.spec.labels).ok()?, to_value(&new.labels).ok()?);
+        let old = to_value(&old.spec.labels).ok()?;
+        let new = to_value(&new.labels).ok()?;
         compare("labels", &old, &new, &mut changes);
     }
     Some(changes.join(", "))

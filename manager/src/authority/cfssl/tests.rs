@@ -77,8 +77,10 @@ async fn serve(body: String) -> ExternalCa {
 
 #[tokio::test]
 async fn reports_invalid_ca_responses() {
-    let (root, other_root) = (root(), root());
-    let ((sign_request, _), (other_key, _)) = (request(Role::Manager), request(Role::Manager));
+    let other_root = root();
+    let root = root();
+    let (sign_request, _) = request(Role::Manager);
+    let (other_key, _) = request(Role::Manager);
     let changed = |change: fn(&mut CertificateParams)| ca_response(&root, &sign_request, change);
     let uri = |params: &mut CertificateParams| {
         let uri = SanType::URI("shoal:role:admin".try_into().unwrap());

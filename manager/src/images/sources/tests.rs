@@ -28,7 +28,8 @@ fn distribute(nodes: u64, mut ends: impl FnMut() -> bool) -> (usize, usize) {
     let mut distribution = Distribution::new(now);
     let mut holders = vec![node(0)];
     distribution.add_source(&node(0));
-    let (mut waiting, mut receiving): (Vec<u64>, Vec<u64>) = ((1..nodes).collect(), Vec::new());
+    let mut waiting: Vec<u64> = (1..nodes).collect();
+    let mut receiving: Vec<u64> = Vec::new();
     let mut sent: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut rounds = 0;
     while !waiting.is_empty() || !receiving.is_empty() {

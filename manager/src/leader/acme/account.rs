@@ -91,7 +91,8 @@ async fn register(
     settings: &RoutingSettings,
     email: &str,
 ) -> Result<(Account, AcmeAccount), BoxError> {
-    let (contact, binding) = (contact(email), binding(view, &settings.options)?);
+    let contact = contact(email);
+    let binding = binding(view, &settings.options)?;
     let contact = contact.as_deref();
     let new = NewAccount {
         contact: contact.as_slice(),

@@ -101,10 +101,8 @@ pub(super) fn signer(view: &StoreView, options: &RoutingOptions) -> Result<TSign
     let text = secret_text(view, &options.dns_key)?;
     let parse = || {
         let mut parts = text.rsplitn(3, ':');
-        let (key, name) = (
-            STANDARD.decode(parts.next()?).ok()?,
-            Name::from_ascii(parts.next()?).ok()?,
-        );
+        let key = STANDARD.decode(parts.next()?).ok()?;
+        let name = Name::from_ascii(parts.next()?).ok()?;
         let algorithm = Name::from_ascii(parts.next().unwrap_or("hmac-sha256").to_ascii_lowercase()).ok()?;
         TSigner::new(key, TsigAlgorithm::from_name(algorithm), name, FUDGE).ok()
     };

@@ -226,7 +226,8 @@ impl Job<'_> {
         let account = self.account(false).await.ok()?;
         let (info, pause) = account.renewal_info(&self.current()?).await.ok()?;
         let window = info.suggested_window;
-        let (start, end) = (window.start.unix_timestamp(), window.end.unix_timestamp());
+        let start = window.start.unix_timestamp();
+        let end = window.end.unix_timestamp();
         let is_within = (from_unix(start)..=from_unix(end)).contains(&self.stored.as_ref()?.next_attempt);
         Some((
             (start < end && !is_within)
@@ -263,8 +264,10 @@ impl Job<'_> {
         order: &mut Order,
         added: &mut Option<TxtRecord<'a>>,
     ) -> Result<(), BoxError> {
-        let (options, host) = (&self.settings.options, self.host);
-        let (zone, mut authorizations) = (options.zone_of(host), order.authorizations());
+        let options = &self.settings.options;
+        let host = self.host;
+        let zone = options.zone_of(host);
+        let mut authorizations = order.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
@@ -299,7 +302,8 @@ impl Job<'_> {
     }
 
     async fn record(&self, report: OrderReport) -> Result<(), WriteError> {
-        let (host, directory) = (self.host.to_owned(), self.settings.acme.clone());
+        let host = self.host.to_owned();
+        let directory = self.settings.acme.clone();
         self.issuer
             .propose(RoutingChange::Order {
                 host,

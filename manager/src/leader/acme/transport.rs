@@ -51,10 +51,8 @@ async fn send(
     let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
     let (mut head, body) = http::Response::from(client.execute(request.try_into()?).await?).into_parts();
     let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
-    let (status, problem) = (
-        head.status,
-        serde_json::from_slice::<instant_acme::Problem>(&body).ok(),
-    );
+    let status = head.status;
+    let problem = serde_json::from_slice::<instant_acme::Problem>(&body).ok();
     let is_verdict =
         is_post && problem.is_some() && status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS;
     if !status.is_success() && !is_verdict {

@@ -118,7 +118,8 @@ async fn mail(mut url: Url, spec: &AlertSpec, message: &Message) -> Result<(), B
         url.set_query(Some("tls=required"));
     }
     let mail = mail.header(ContentType::TEXT_PLAIN).body(message.text())?;
-    let (sender, recipients) = (mail.envelope().from(), mail.envelope().to());
+    let sender = mail.envelope().from();
+    let recipients = mail.envelope().to();
     // The path is the name in EHLO. Many servers refuse a host name without a domain.
     if let Some(sender) = sender
         && url.path().len() <= 1

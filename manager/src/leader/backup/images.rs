@@ -94,7 +94,8 @@ impl ImageCollector {
     ) -> io::Result<(Vec<SavedImage>, Vec<String>)> {
         let used = used_images(view);
         self.in_registry().retain(|digest| used.contains_key(digest));
-        let (mut saved, mut warnings) = (Vec::new(), Vec::new());
+        let mut saved = Vec::new();
+        let mut warnings = Vec::new();
         for (digest, image) in used {
             if self.is_in_registry(view, &digest, &image.name).await {
                 self.in_registry().insert(digest);
@@ -165,7 +166,8 @@ impl ImageCollector {
         };
         let mut client = self.nodes.client(node);
         let mut archive = from_node(client.image_save(request)).await?.into_inner();
-        let (mut file, mut bytes) = (fs::File::create(path).await?, 0);
+        let mut file = fs::File::create(path).await?;
+        let mut bytes = 0;
         while let Some(chunk) = from_node(archive.message()).await? {
             if free_bytes(path).is_some_and(|free| free < RESERVE_BYTES) {
                 return Err(io::Error::from(rustix::io::Errno::NOSPC).into());

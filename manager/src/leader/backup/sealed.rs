@@ -153,7 +153,8 @@ impl<R: Read> SealedReader<R> {
 impl<R: Read> Read for SealedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.position == self.chunk.len() && !self.is_last {
-            let (mut chunk, full) = (std::mem::take(&mut self.chunk), CHUNK_BYTES + TAG_BYTES);
+            let mut chunk = std::mem::take(&mut self.chunk);
+            let full = CHUNK_BYTES + TAG_BYTES;
             self.position = 0;
             let is_last = read_up_to(&mut self.input, full, &mut chunk)? < full;
             if !self.cipher.open(&mut chunk, is_last) {

@@ -42,7 +42,8 @@ impl Verdict {
 impl AddressKeeper {
     /// Returns the best candidate that can take the address, or why there is none.
     pub(crate) async fn find_holder(&self, it: &Assignment) -> Result<NodeId, String> {
-        let (mut offers, mut fit) = (pin!(self.offers(it, BTreeSet::new(), usize::MAX)), Vec::new());
+        let mut offers = pin!(self.offers(it, BTreeSet::new(), usize::MAX));
+        let mut fit = Vec::new();
         let mut first_obstacle = None;
         while fit.len() < CONCURRENT_CHECKS
             && let Some(offer) = offers.next().await
@@ -137,7 +138,8 @@ impl AddressKeeper {
             candidates.sort_by_key(|node| (node.id <= *holder, node.id.clone()));
         }
         let checks = candidates.into_iter().take(limit).map(|node| {
-            let (id, name) = (node.id.clone(), node.name().to_owned());
+            let id = node.id.clone();
+            let name = node.name().to_owned();
             let request = self.request(it, false, &(&services | &self.suspects(&id)));
             async move {
                 let obstacle = match self.ask(&id, request).await {
@@ -154,7 +156,8 @@ impl AddressKeeper {
     }
 
     fn suspects(&self, id: &NodeId) -> BTreeSet<ServiceId> {
-        let (view, reports) = (self.handle.view(), self.handle.proxy_reports.current());
+        let view = self.handle.view();
+        let reports = self.handle.proxy_reports.current();
         let report = reports.get(id).map_or(&[][..], |report| &report.problems);
         view.node(id)
             .map(|node| floating::suspect_services(&view, node, report))

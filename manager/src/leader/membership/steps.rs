@@ -28,7 +28,8 @@ pub(super) enum MembershipStep {
 
 /// Returns the next steps. Unresponsive members are removed first, so that the following steps keep a quorum.
 pub(super) fn plan_steps(view: &StoreView, members: &[MemberProgress]) -> Vec<MembershipStep> {
-    let (mut desired, mut retired) = (BTreeSet::new(), Vec::new());
+    let mut desired = BTreeSet::new();
+    let mut retired = Vec::new();
     for node in view.managers() {
         let Some(manager) = &node.manager else { continue };
         match node.spec.role {

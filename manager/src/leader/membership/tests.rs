@@ -73,7 +73,8 @@ fn plans_steps_towards_desired_membership() {
         node: id(number),
         raft_id: number,
     };
-    let (one, two) = ((1, Manager, true), (2, Manager, true));
+    let one = (1, Manager, true);
+    let two = (2, Manager, true);
     for (nodes, current, expect, case) in [
         (vec![one, two], "1l 2v", vec![], "nothing to do"),
         (

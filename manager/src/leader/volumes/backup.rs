@@ -14,7 +14,8 @@ use shoal_core::{
 
 impl Attempt<'_> {
     pub(super) async fn back_up(&self) -> Result<Vec<Backup>, AttemptError> {
-        let (node, volumes) = (&self.operation.node, &self.operation.volumes);
+        let node = &self.operation.node;
+        let volumes = &self.operation.volumes;
         let mut histories = Vec::new();
         for volume in volumes {
             histories.push(self.read_history(volume).await?);
@@ -70,10 +71,8 @@ impl Attempt<'_> {
             let name = &volume.name;
             let is_scheduled = volume.policy.as_ref().is_some_and(BackupPolicy::is_scheduled);
             if is_scheduled && history.would_supersede(listed) {
-                let (replica, host) = (
-                    volume.replica,
-                    host_name(&self.runner.handle.view(), &self.operation.node),
-                );
+                let replica = volume.replica;
+                let host = host_name(&self.runner.handle.view(), &self.operation.node);
                 return Err(AttemptError::Failed(format!(
                     "the store has earlier backups of {name} that this cluster has no record of; restore one (shoal \
                      volume restore {name} --replica {replica}), or begin a new history with the present data (shoal \
@@ -100,7 +99,8 @@ impl Attempt<'_> {
             .as_ref()
             .map(|policy| policy.keep)
             .unwrap_or_default();
-        let (values, mut error) = (history.expired(listed, keep, wall_now()), String::new());
+        let values = history.expired(listed, keep, wall_now());
+        let mut error = String::new();
         if !keep.keeps_all()
             && let Err(failure) = self
                 .on_repository(volume, Action::Expire(v1::StringList { values }))
@@ -112,7 +112,8 @@ impl Attempt<'_> {
                 volume.name
             )]);
         }
-        let (name, replica) = (volume.name.clone(), volume.replica);
+        let name = volume.name.clone();
+        let replica = volume.replica;
         self.advance(OperationProgress::Retention { name, replica, error })
             .await
             .map_err(AttemptError::Interrupted)

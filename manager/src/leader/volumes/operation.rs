@@ -91,10 +91,8 @@ pub(super) async fn run(runner: &VolumeRunner, jobs: &NodeJobs, id: &OperationId
             return Err(error);
         }
         Err(AttemptError::Failed(error) | AttemptError::Lost(error)) => {
-            let (kind, volume) = (
-                before.kind.name(),
-                before.volumes.first().map(|volume| &volume.name),
-            );
+            let kind = before.kind.name();
+            let volume = before.volumes.first().map(|volume| &volume.name);
             tracing::warn!(kind, volume, error, "an operation on a volume failed");
             OperationProgress::Fail { error }
         }
@@ -209,7 +207,8 @@ impl Attempt<'_> {
 
     /// Records when the jobs stall and resume. Returns only if that fails.
     async fn record_stalls(&self) -> String {
-        let (mut changes, mut stalled) = (self.stalled.subscribe(), false);
+        let mut changes = self.stalled.subscribe();
+        let mut stalled = false;
         loop {
             // The sender lives as long as `self`, so this cannot fail.
             drop(changes.wait_for(|now| *now != stalled).await);
@@ -229,7 +228,8 @@ impl Attempt<'_> {
     }
 
     pub(super) async fn advance(&self, progress: OperationProgress) -> Result<(), String> {
-        let (id, attempt) = (self.operation.id.clone(), self.operation.attempts);
+        let id = self.operation.id.clone();
+        let attempt = self.operation.attempts;
         self.runner
             .propose(VolumeChange::Advance {
                 id,

@@ -44,7 +44,9 @@ impl Attempt<'_> {
     pub(super) async fn replace(&self) -> Result<(), AttemptError> {
         let handle = &self.runner.handle;
         let mut steps = Replacement::new(Arc::clone(&self.operation), handle.now());
-        let (source, passes, mut applied) = (steps.source().cloned(), Passes::default(), handle.applied());
+        let source = steps.source().cloned();
+        let passes = Passes::default();
+        let mut applied = handle.applied();
         let mut transfer = pin!(self.transfer(source.as_ref(), &passes));
         let ending = loop {
             applied.mark_unchanged();
@@ -163,7 +165,8 @@ impl Attempt<'_> {
             volume.description = description;
         }
         let mut receiver = self.jobs.start(&self.operation.node, job).await?;
-        let (to_sender, to_receiver) = (sender.input.clone(), receiver.input.clone());
+        let to_sender = sender.input.clone();
+        let to_receiver = receiver.input.clone();
         tokio::try_join!(
             self.relay(&mut sender, &to_receiver, Some(passes)),
             self.relay(&mut receiver, &to_sender, None)

@@ -149,7 +149,8 @@ async fn finds_manager_restarted_at_new_address() {
     let mut cluster = TestCluster::start(3).await;
     let moved = cluster.follower().await;
     let manager = cluster.managers.remove(moved);
-    let (credentials, node) = (manager.credentials.clone(), manager.node.clone());
+    let credentials = manager.credentials.clone();
+    let node = manager.node.clone();
     manager.stop().await;
     let manager = TestManager::start(cluster.states[moved].path(), credentials).await;
     let address = manager.address.to_string();
@@ -170,7 +171,8 @@ async fn moved_managers_reconnect_from_one_address() {
     for manager in cluster.managers.drain(..) {
         manager.stop().await;
     }
-    let (mut first, mut starting) = (None, Vec::new());
+    let mut first = None;
+    let mut starting = Vec::new();
     for (state, credentials) in cluster.states.iter().zip(credentials) {
         let listener = crate::testing::listen_on_unique_address().await;
         let first = first.get_or_insert(listener.local_addr().unwrap().to_string());

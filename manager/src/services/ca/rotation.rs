@@ -44,11 +44,9 @@ impl CaService {
         &self,
         request: &v1::IssueAdminRequest,
     ) -> Result<v1::IssueAdminResponse, Status> {
-        let (view, now, key) = (
-            self.handle.view(),
-            wall_now(),
-            key_digest(&request.csr).map_err(identity_error_status)?,
-        );
+        let view = self.handle.view();
+        let now = wall_now();
+        let key = key_digest(&request.csr).map_err(identity_error_status)?;
         if root_step(&view) == 0 {
             return Err(status(Details::new(
                 ErrorCode::Conflict,

@@ -50,7 +50,8 @@ impl CaService {
         if let Some(role) = self.authority.token_role(token).map_err(authority_error_status)? {
             return Ok((role, None));
         }
-        let (view, digest) = (self.handle.view(), UserToken::digest(token.secret()));
+        let view = self.handle.view();
+        let digest = UserToken::digest(token.secret());
         view.cluster()
             .and_then(|it| it.status.trust.tickets.iter().find(|it| it.digest == digest))
             .filter(|it| {

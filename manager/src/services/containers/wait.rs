@@ -169,7 +169,8 @@ impl ObservedContainer {
     }
 
     fn record_run(&mut self, task: &Task) {
-        let (container, status) = (&mut self.container, &task.status);
+        let container = &mut self.container;
+        let status = &task.status;
         self.latest_run = task.sequence;
         container.exit_code = status.exit_code;
         container.error = status.error.clone().unwrap_or_default();

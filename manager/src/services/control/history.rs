@@ -28,7 +28,9 @@ impl ControlService {
         scope: &CallScope,
         message: v1::RollbackServiceRequest,
     ) -> Result<v1::RollbackServiceResponse, Status> {
-        let (reference, version, to) = (message.reference, Version(message.version), message.to);
+        let reference = message.reference;
+        let version = Version(message.version);
+        let to = message.to;
         let request = scope.write(match message.previous_spec {
             true => Request::RestorePreviousSpec { reference, version },
             false => Request::RollbackService {

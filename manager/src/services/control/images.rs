@@ -218,7 +218,8 @@ impl ImagePinner {
         if !may_query_registry {
             return None;
         }
-        let (digest, login) = (digest?, login_for(&self.others.view(), None, reference));
+        let digest = digest?;
+        let login = login_for(&self.others.view(), None, reference);
         let login = login.as_deref();
         self.local
             .registry_volumes(reference, digest, login)
@@ -312,7 +313,8 @@ pub(super) fn keep_digests(stack: &mut StackSpec, view: &StoreView) {
         let Some(stored) = view.service_by_name(&format!("{}_{name}", stack.name)) else {
             continue;
         };
-        let (old, new) = (&stored.spec.task, &mut service.task);
+        let old = &stored.spec.task;
+        let new = &mut service.task;
         if old.container.image == new.container.image && new.container.image_digest.is_none() {
             new.container.image_digest.clone_from(&old.container.image_digest);
             new.placement.platforms.clone_from(&old.placement.platforms);

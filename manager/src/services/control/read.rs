@@ -254,10 +254,8 @@ impl ControlService {
             Ok(token) if !omits_tokens => token.to_string(),
             _ => String::new(),
         };
-        let (worker, manager) = (
-            token(&status.join_tokens.worker),
-            token(&status.join_tokens.manager),
-        );
+        let worker = token(&status.join_tokens.worker);
+        let manager = token(&status.join_tokens.manager);
         let managers = view.nodes().filter(|node| node.manager.is_some()).count();
         Ok(v1::GetClusterResponse {
             cluster: Some(redact_cluster(cluster).into()),

@@ -62,7 +62,8 @@ impl ControlService {
         let Some(review) = review else {
             return Vec::new();
         };
-        let (queries, may_query) = (review.queries(), options.may_query_registries);
+        let queries = review.queries();
+        let may_query = options.may_query_registries;
         let images = stream::iter(queries.images.clone())
             .map(|(image, digest)| async move {
                 let paths = self

@@ -32,7 +32,8 @@ impl OpeningQueue {
         opening: Box<SessionStart>,
         held: Option<Position>,
     ) -> PendingOpening {
-        let (lock, handle) = (Arc::clone(&self.lock), handle.clone());
+        let lock = Arc::clone(&self.lock);
+        let handle = handle.clone();
         // Use a separate task, so that a session blocked on a slow worker does not hold the lock.
         let computing = tokio::spawn(async move {
             let _guard = lock.lock().await;

@@ -24,10 +24,8 @@ pub(crate) async fn sync_roster(handle: DriverHandle, roster: watch::Sender<()>)
 /// Returns a node's membership message, or `None` if the node was removed. The manager list is rotated per node to
 /// spread the sessions.
 pub(super) fn membership(view: &StoreView, node: &NodeId) -> Option<v1::Membership> {
-    let (role, step) = (
-        view.node(node)?.spec.role,
-        shoal_core::plan::trust::root_step(view),
-    );
+    let role = view.node(node)?.spec.role;
+    let step = shoal_core::plan::trust::root_step(view);
     let mut managers = manager_addresses(view);
     let number: usize = node.as_str().bytes().map(usize::from).sum();
     if let Some(first) = number.checked_rem(managers.len()) {

@@ -29,7 +29,8 @@ pub(super) fn add(timeline: &mut Timeline, handle: &DriverHandle) {
 }
 
 fn entry(timeline: &Timeline, event: &ClusterEvent) -> Option<v1::TimelineEntry> {
-    let (object, attribute) = (&event.object, |key: &str| event.attributes.get(key));
+    let object = &event.object;
+    let attribute = |key: &str| event.attributes.get(key);
     let mut entry = v1::TimelineEntry {
         wall: event.wall.0,
         ..v1::TimelineEntry::default()

@@ -25,7 +25,8 @@ fn part_about<'a>(details: &'a str, service: &str) -> Option<&'a str> {
     let opening = format!("{service} (");
     let mut starts = details.match_indices(&opening).map(|(index, _)| index);
     let start = starts.find(|index| *index == 0 || details[..*index].ends_with("), "))?;
-    let (rest, mut depth) = (&details[start + opening.len()..], 1);
+    let rest = &details[start + opening.len()..];
+    let mut depth = 1;
     let end = rest.find(|letter| {
         depth += i32::from(letter == '(') - i32::from(letter == ')');
         depth == 0

@@ -47,7 +47,8 @@ impl ConfigFeed {
                 () = self.subscribed.notified() => true,
                 Ok(()) = applied.changed(), if self.latest.receiver_count() > 0 => false,
             };
-            let (start, view) = (Instant::now(), self.handle.view());
+            let start = Instant::now();
+            let view = self.handle.view();
             let configs = ProxyConfigs::of(&view, &self.latest.borrow().configs);
             self.latest.send_if_modified(|latest| {
                 latest.index = view.index();
@@ -63,7 +64,8 @@ impl ConfigFeed {
         node: &NodeId,
         output: &mpsc::Sender<Result<v1::ProxyConfigChange, Status>>,
     ) -> Option<()> {
-        let (mut latest, index) = (self.latest.subscribe(), self.handle.view().index());
+        let mut latest = self.latest.subscribe();
+        let index = self.handle.view().index();
         self.subscribed.notify_one();
         let mut sent = None;
         loop {

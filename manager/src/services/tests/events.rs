@@ -9,7 +9,8 @@ async fn read(
     request: v1::EventsRequest,
 ) -> (Vec<String>, Option<v1::Position>) {
     let mut stream = watch.events(request).await.unwrap().into_inner();
-    let (mut events, mut position) = (Vec::new(), None);
+    let mut events = Vec::new();
+    let mut position = None;
     loop {
         let response = timeout(TEST_TIMEOUT, stream.message()).await.unwrap().unwrap();
         match response.unwrap().response.unwrap() {

@@ -69,8 +69,10 @@ async fn stored_login_is_given_to_pulling_node() {
     let manager = TestManager::bootstrap(state.path()).await;
     let own = manager.client(&manager.credentials).await.unwrap();
     let mut one = Session::open(own.clone()).await;
-    let (mut node, admin) = (ImagesClient::new(own), admin(&manager, state.path()).await);
-    let (mut control, mut images) = (ControlClient::new(admin.clone()), ImagesClient::new(admin));
+    let mut node = ImagesClient::new(own);
+    let admin = admin(&manager, state.path()).await;
+    let mut control = ControlClient::new(admin.clone());
+    let mut images = ImagesClient::new(admin);
     let create = |name: &str, image: &str| v1::CreateServiceRequest {
         spec: Some(spec(name, image, 1)),
         ..v1::CreateServiceRequest::default()
@@ -110,7 +112,8 @@ async fn one_node_pulls_while_the_other_waits() {
     let own = manager.client(&manager.credentials).await.unwrap();
     let mut one = Session::open(own.clone()).await;
     let (channel, mut two) = join(&manager).await;
-    let (mut for_one, mut for_two) = (ImagesClient::new(own), ImagesClient::new(channel));
+    let mut for_one = ImagesClient::new(own);
+    let mut for_two = ImagesClient::new(channel);
     let image = digest_of("app:1");
     let error = error_details(&for_two.find(find(&image)).await.unwrap_err());
     assert_eq!(error.code(), ErrorCode::NotFound, "{error:?}");
@@ -126,7 +129,8 @@ async fn one_node_pulls_while_the_other_waits() {
         ..v1::CreateServiceRequest::default()
     };
     control.create_service(request).await.unwrap();
-    let (task, _) = (one.task().await, two.task().await);
+    let task = one.task().await;
+    two.task().await;
 
     let first = for_one.find(find(&image)).await.unwrap().into_inner();
     assert_eq!(

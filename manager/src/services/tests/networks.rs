@@ -179,7 +179,8 @@ async fn pools_are_shown_and_cannot_be_changed() {
         .unwrap()
         .into_inner();
     let cluster = info.cluster.unwrap();
-    let (spec, version) = (cluster.spec.unwrap(), cluster.meta.unwrap().version);
+    let spec = cluster.spec.unwrap();
+    let version = cluster.meta.unwrap().version;
     let pools = spec.pools.clone().unwrap();
     assert_eq!(
         (pools.v4.as_slice(), pools.v4_subnet_length),
@@ -377,7 +378,8 @@ async fn reconnecting_worker_receives_only_missed_changes() {
         .unwrap();
     session.task().await;
     let first = first_assignments(Session::open(own.clone()).await).await;
-    let (held, history) = (first.position, first.history);
+    let held = first.position;
+    let history = first.history;
     let mut session = Session::open(own.clone()).await;
     control
         .create_service(service_in_networks("late", &[]))

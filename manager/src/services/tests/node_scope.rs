@@ -79,11 +79,10 @@ fn new_network(name: &str, node: &str) -> v1::CreateNetworkRequest {
 }
 
 async fn read_calls(caller: &Channel, target: &Objects) -> Outcomes {
-    let (mut containers, mut control) = (
-        ContainersClient::new(caller.clone()),
-        ControlClient::new(caller.clone()),
-    );
-    let (node, task) = (|| target.node.clone(), || target.task.clone());
+    let mut containers = ContainersClient::new(caller.clone());
+    let mut control = ControlClient::new(caller.clone());
+    let node = || target.node.clone();
+    let task = || target.task.clone();
     let wait = v1::WaitContainerRequest {
         container: target.reference(),
         condition: v1::ContainerCondition::Removed.into(),
@@ -224,10 +223,8 @@ async fn write_calls(caller: &Channel, target: &Objects) -> Outcomes {
 
 /// Returns everything that the calls without a filter show to the caller, as text.
 async fn listings(caller: &Channel) -> BTreeMap<&'static str, String> {
-    let (mut containers, mut control) = (
-        ContainersClient::new(caller.clone()),
-        ControlClient::new(caller.clone()),
-    );
+    let mut containers = ContainersClient::new(caller.clone());
+    let mut control = ControlClient::new(caller.clone());
     let all = containers
         .list_containers(v1::ListContainersRequest { node: "*".to_owned() })
         .await;

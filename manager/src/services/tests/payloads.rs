@@ -83,7 +83,8 @@ async fn only_the_tasks_node_receives_contents() {
     let manager = TestManager::bootstrap(state.path()).await;
     let channel = admin(&manager, state.path()).await;
     let mut payloads = PayloadsClient::new(channel.clone());
-    let (secret, config) = (vec![1; 500 << 10], vec![2; 1000 << 10]);
+    let secret = vec![1; 500 << 10];
+    let config = vec![2; 1000 << 10];
     let request = create_request(PayloadKind::Secret, "key", &secret);
     let created = payloads
         .create_payload(request.clone())

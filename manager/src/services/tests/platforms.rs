@@ -91,7 +91,9 @@ async fn variant_is_copied_only_between_nodes_of_one_architecture() {
     request.spec = Some(spec("web", IMAGE, 3));
     let mut control = ControlClient::new(admin(&manager, state.path()).await);
     control.create_service(request).await.unwrap();
-    let (first, second, _) = (one.task().await, two.task().await, three.task().await);
+    let first = one.task().await;
+    let second = two.task().await;
+    three.task().await;
     report(&one, &first, v1::TaskState::Running).await;
     report(&two, &second, v1::TaskState::Running).await;
     wait_until("two tasks run", async || {

@@ -72,7 +72,8 @@ fn worker_credentials(manager: &TestManager, state: &Path, node: NodeId) -> Cred
 
 #[tokio::test]
 async fn restored_cluster_sends_no_assignments_until_it_is_resumed() {
-    let (old_state, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let old_state = tempfile::tempdir().unwrap();
+    let state = tempfile::tempdir().unwrap();
     let old = TestManager::bootstrap(old_state.path()).await;
     let old_admin = admin(&old, old_state.path()).await;
     let mut control = ControlClient::new(old_admin.clone());
@@ -132,7 +133,8 @@ async fn restored_cluster_sends_no_assignments_until_it_is_resumed() {
 
 #[tokio::test]
 async fn rehearsal_has_its_own_identity_and_writes_to_no_store() {
-    let (old_state, state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let old_state = tempfile::tempdir().unwrap();
+    let state = tempfile::tempdir().unwrap();
     let old = TestManager::bootstrap(old_state.path()).await;
     create_store(&old).await;
     let (file, _) = export(admin(&old, old_state.path()).await).await.unwrap();

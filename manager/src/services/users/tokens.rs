@@ -38,10 +38,8 @@ impl UsersService {
         if !(1..=MAX_LIFETIME_SECONDS).contains(&request.lifetime_seconds) {
             return Err(Malformed::new("lifetime", "expected between a second and 3650 days").into());
         }
-        let (secret, now) = (
-            random_secret(),
-            WallTime(wall_now().0 / 1_000_000_000 * 1_000_000_000),
-        );
+        let secret = random_secret();
+        let now = WallTime(wall_now().0 / 1_000_000_000 * 1_000_000_000);
         let credential = Credential {
             key_digest: UserToken::digest(&secret),
             issued_at: now,
@@ -119,7 +117,8 @@ impl UsersService {
     }
 
     fn issued(&self, secret: &str) -> RpcResult<v1::IssuedToken> {
-        let (view, digest) = (self.handle.view(), UserToken::digest(secret));
+        let view = self.handle.view();
+        let digest = UserToken::digest(secret);
         let issued = view.users().find_map(|user| {
             let credential = user.credential(&digest)?;
             let token = match credential.kind {

@@ -22,7 +22,8 @@ const CONCURRENCY: usize = 32;
 pub(super) fn visible(scope: &CallScope, view: &StoreView) -> Vec<v1::VolumeSummary> {
     let mut rows = summaries(view);
     if let Some(rights) = scope.rights() {
-        let (has_volume, own) = (user_scope::volume_filter(view, rights), scope.view(view.clone()));
+        let has_volume = user_scope::volume_filter(view, rights);
+        let own = scope.view(view.clone());
         rows.retain(|row| has_volume(&row.name));
         rows.iter_mut()
             .for_each(|row| row.users.retain(|name| own.service_by_name(name).is_some()));

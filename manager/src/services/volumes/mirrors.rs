@@ -82,7 +82,8 @@ impl Mirrors for VolumesService {
     ) -> RpcResult<v1::SyncMirrorResponse> {
         let node =
             caller_node(request.extensions()).ok_or_else(|| Status::permission_denied("expected a node"))?;
-        let (name, view) = (request.get_ref().name.clone(), self.handle.view());
+        let name = request.get_ref().name.clone();
+        let view = self.handle.view();
         if view.is_on_hold() || view.cluster().is_none_or(|it| it.spec.is_implicit) {
             return Ok(Response::new(v1::SyncMirrorResponse::default()));
         }
@@ -193,7 +194,8 @@ impl VolumesService {
         request: &v1::RecoverVolumesRequest,
         response: &mut v1::StartedOperations,
     ) -> Result<BTreeSet<String>, Status> {
-        let (view, mut kept) = (self.handle.view(), BTreeSet::new());
+        let view = self.handle.view();
+        let mut kept = BTreeSet::new();
         let is_named = |id: &NodeId| {
             request
                 .node

@@ -65,7 +65,8 @@ impl VolumesService {
         warnings: &mut Vec<String>,
     ) -> Result<String, Status> {
         let at = request.at.map(WallTime);
-        let (mut listed, mut empty) = (Vec::new(), Vec::new());
+        let mut listed = Vec::new();
+        let mut empty = Vec::new();
         for (name, replica) in &group.volumes {
             let found = match replica {
                 Some(_) => Some(self.recovery_candidates((name, *replica), &group.node).await?),
@@ -91,10 +92,8 @@ impl VolumesService {
         for volume in &mut volumes {
             volume.source = Some(group.node.clone());
         }
-        let (part, to) = (
-            format!("{}{:?}", group.node, group.volumes.keys().next()),
-            request.to.clone(),
-        );
+        let part = format!("{}{:?}", group.node, group.volumes.keys().next());
+        let to = request.to.clone();
         let id = self
             .start_part(
                 OperationRequest::Restore { volumes, to },

@@ -100,7 +100,8 @@ impl LogSource {
 
     fn connection(&self, node: &NodeId) -> Connecting {
         let connect = || {
-            let (broker, node) = (self.broker.clone(), node.clone());
+            let broker = self.broker.clone();
+            let node = node.clone();
             let connecting = async move {
                 let connected = connect_to_node(&broker, &node).await;
                 connected.map_err(|status| error_details(&status).message)

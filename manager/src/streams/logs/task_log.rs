@@ -38,7 +38,8 @@ pub(super) struct TaskLog {
 impl TaskLog {
     pub(super) async fn forward(mut self) {
         let node = self.node.clone();
-        let (mut backoff, mut is_reported) = (INITIAL_BACKOFF, false);
+        let mut backoff = INITIAL_BACKOFF;
+        let mut is_reported = false;
         loop {
             let before = self.cursor;
             let result = self.read(&node).await;

@@ -64,7 +64,8 @@ impl SolveOptions {
         if let Some(other) = caches.iter().find(|cache| cache.r#type != "inline") {
             return unsupported(&format!("--cache-to type={}", other.r#type));
         }
-        let (mut names, mut files) = (Vec::new(), None);
+        let mut names = Vec::new();
+        let mut files = None;
         for (index, exporter) in request.exporters.iter().enumerate() {
             match exporter.r#type.as_str() {
                 "moby" => {}

@@ -454,7 +454,8 @@ mod tests {
 
     #[test]
     fn key_depends_on_mtime() {
-        let (one, mut other) = (stat("a", 0o644, 1, ""), stat("a", 0o644, 1, ""));
+        let one = stat("a", 0o644, 1, "");
+        let mut other = stat("a", 0o644, 1, "");
         other.modified += 1;
         assert_ne!(key(&[one]), key(&[other]));
     }

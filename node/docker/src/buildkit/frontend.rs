@@ -140,7 +140,8 @@ fn parse_ulimit(text: &str) -> Result<(String, v1::Ulimit), Status> {
     let limit = |text: &str| Some(u64::try_from(text.parse::<i64>().ok()?).unwrap_or(u64::MAX));
     let parsed = text.split_once('=').and_then(|(name, limits)| {
         let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-        let (soft, hard) = (limit(soft)?, limit(hard)?);
+        let soft = limit(soft)?;
+        let hard = limit(hard)?;
         Some((name.to_owned(), v1::Ulimit { soft, hard }))
     });
     parsed

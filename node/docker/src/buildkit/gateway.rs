@@ -139,7 +139,8 @@ impl Gateway {
         options.export_files = build.options.files.is_some();
         let (exported, export_chunks) = mpsc::channel(CHUNK_QUEUE_LEN);
         // The export starts with its first chunk, so that a failed build leaves the destination alone.
-        let (mut export, mut exporting) = (build.options.files.map(|output| (output, export_chunks)), None);
+        let mut export = build.options.files.map(|output| (output, export_chunks));
+        let mut exporting = None;
         let (data, chunks) = mpsc::channel(CHUNK_QUEUE_LEN);
         let mut upload = Some((contexts, data));
         let message = |sent| v1::ImageBuildRequest { request: Some(sent) };

@@ -91,7 +91,8 @@ fn parse_ulimits(text: &str) -> Result<BTreeMap<String, v1::Ulimit>, ApiError> {
         };
         let limit = |name| field(name).map_or(0, |value| value.as_u64().unwrap_or(u64::MAX));
         let name = field("Name").and_then(Value::as_str).unwrap_or_default();
-        let (soft, hard) = (limit("Soft"), limit("Hard"));
+        let soft = limit("Soft");
+        let hard = limit("Hard");
         (name.to_owned(), v1::Ulimit { soft, hard })
     });
     Ok(ulimits.collect())

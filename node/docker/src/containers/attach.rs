@@ -107,7 +107,9 @@ async fn serve(
     resolved: ResolvedContainer,
     (upgrade, is_websocket): (Option<PendingUpgrade>, bool),
 ) -> Result<HttpResponse, ApiError> {
-    let (spec, route, id) = (resolved.spec(), resolved.route(), resolved.id());
+    let spec = resolved.spec();
+    let route = resolved.route();
+    let id = resolved.id();
     // Before API 1.42, a WebSocket carried all streams.
     let wants = |name| request.flag(name) || is_websocket && request.version() < (1, 42);
     let options = AttachOptions {
@@ -120,7 +122,8 @@ async fn serve(
         unframed: is_websocket,
     };
     let task = resolved.running_task();
-    let (replay, follow) = (request.flag("logs"), request.flag("stream"));
+    let replay = request.flag("logs");
+    let follow = request.flag("stream");
     if let Ok(task) = &task
         && is_paused(&app, task).await?
     {

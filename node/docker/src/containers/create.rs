@@ -148,7 +148,8 @@ impl CreateRequest {
 #[cfg(test)]
 fn parse(name: &str, body: Value) -> Result<CreateRequest, ApiError> {
     let body = shoal_docker_json::schema::normalize_container_create(body);
-    let (mut document, kernel) = (Document::decode(&body)?, Kernel::default());
+    let mut document = Document::decode(&body)?;
+    let kernel = Kernel::default();
     verify::request(&mut document, (1, 45), &kernel)?;
     CreateRequest::read(super::names::check(name)?, document, (1, 45), &kernel)
 }

@@ -46,7 +46,8 @@ async fn ensure_files(app: &App, reference: &str) -> Result<String, ApiError> {
         return current.files_task_id();
     }
     // Finish even if the client disconnects, or the container would be left half started.
-    let (app, id) = (app.clone(), standalone.id.clone());
+    let app = app.clone();
+    let id = standalone.id.clone();
     let preparing = tokio::spawn(async move {
         let _lock = lock;
         prepare_files(&app, &id).await

@@ -207,7 +207,8 @@ fn link_env(
 
 /// Handles `docker rm --link CONTAINER/NAME`, which removes the link and keeps both containers.
 pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let (container, name) = (request.name(), request.second_parameter());
+    let container = request.name();
+    let name = request.second_parameter();
     let missing = || ApiError::not_found(format!("No such container: {container}/{name}"));
     if !request.flag("link") {
         return Err(missing());

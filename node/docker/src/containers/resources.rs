@@ -220,10 +220,8 @@ fn check_cpuset(list: &str, available: &str, (option, noun): (&str, &str)) -> Re
         return Ok(());
     }
     let invalid = || ApiError::bad_request(format!("Invalid value {list} for cpuset {option}"));
-    let (requested, online) = (
-        parse_list(list).ok_or_else(invalid)?,
-        parse_list(available).unwrap_or_default(),
-    );
+    let requested = parse_list(list).ok_or_else(invalid)?;
+    let online = parse_list(available).unwrap_or_default();
     let is_online = |range: &RangeInclusive<u32>| {
         online
             .iter()

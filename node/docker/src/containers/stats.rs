@@ -43,7 +43,8 @@ pub(super) async fn top(app: App, request: Request) -> Result<HttpResponse, ApiE
 }
 
 pub(super) async fn stats(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let (is_stream, is_one_shot) = (request.flag_or("stream", true), request.flag("one-shot"));
+    let is_stream = request.flag_or("stream", true);
+    let is_one_shot = request.flag("one-shot");
     let container = ResolvedContainer::get(&app, &request.name()).await?;
     if is_stream && is_one_shot {
         return Err(ApiError::bad_request("cannot have stream=true and one-shot=true"));
@@ -87,7 +88,8 @@ impl Sampler {
             None => None,
         };
         let now = reading.and_then(|reading| reading.containers.into_iter().find(|stats| stats.running));
-        let (id, name) = (self.container.id(), self.container.name());
+        let id = self.container.id();
+        let name = self.container.name();
         let sample = sample::write((&id, &name), now.as_ref(), self.previous.as_ref());
         if now.is_none() {
             self.readings = None;

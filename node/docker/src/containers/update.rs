@@ -23,7 +23,8 @@ use shoal_core::model::{LiveLimits, RestartCondition, RestartPolicy, Service};
 use shoal_docker_json::Fields;
 
 pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let (name, version) = (request.name(), request.version());
+    let name = request.name();
+    let version = request.version();
     let mut host = HOST_CONFIG.decode(&request.json().await?, "")?;
     if version < (1, 40) {
         host["PidsLimit"] = Value::Null;

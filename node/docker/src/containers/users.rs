@@ -82,7 +82,8 @@ pub(super) async fn remove_anonymous_volumes(app: &App, container: &str) -> Resu
 /// Removes a volume that no standalone container refers to.
 pub(crate) async fn remove_volume(app: &App, name: &str, force: bool) -> Result<(), ApiError> {
     let remove = || {
-        let (mut local, name) = (app.shoald.local(), name.to_owned());
+        let mut local = app.shoald.local();
+        let name = name.to_owned();
         async move { local.volume_remove(v1::VolumeRemoveRequest { name, force }).await }
     };
     once_released(remove).await?;

@@ -65,7 +65,8 @@ fn layer(progress: &LayerProgress, transfer: Transfer) -> Value {
         progress.step(),
         LayerStep::Downloading | LayerStep::Pushing | LayerStep::Unpacking
     );
-    let (done, total) = (progress.done_bytes, progress.total_bytes);
+    let done = progress.done_bytes;
+    let total = progress.total_bytes;
     let detail = match is_transferring && done > 0 {
         true if total > 0 => json!({"current": done, "total": total}),
         true => json!({"current": done}),

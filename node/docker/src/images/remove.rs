@@ -15,7 +15,8 @@ use serde_json::json;
 use shoal_api::v1;
 
 pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let (reference, force) = (request.name(), request.flag("force"));
+    let reference = request.name();
+    let force = request.flag("force");
     let image = inspect_image(&app, reference.clone())
         .await?
         .image
@@ -44,7 +45,8 @@ fn is_id(reference: &str, image: &v1::Image) -> bool {
 /// Returns Docker's reason for refusing to remove an image that `containers` use.
 fn conflict(reference: &str, force: bool, image: &v1::Image, containers: &[ContainerUse]) -> Option<String> {
     let container = containers.iter().max_by_key(|container| container.is_running)?;
-    let (id, user) = (image.id.trim_start_matches("sha256:"), &container.id);
+    let id = image.id.trim_start_matches("sha256:");
+    let user = &container.id;
     match (is_id(reference, image), container.is_running, force) {
         (true, true, _) => Some(format!(
             "conflict: unable to delete {id:.12} (cannot be forced) - image is being used by running container {user:.12}"

@@ -16,7 +16,8 @@ const MAX_LIMIT: u32 = 100;
 
 pub(super) async fn search(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["is-automated", "is-official", "stars"])?;
-    let (automated, official) = (filters.flag("is-automated")?, filters.flag("is-official")?);
+    let automated = filters.flag("is-automated")?;
+    let official = filters.flag("is-official")?;
     let mut stars = 0;
     for text in filters.values("stars") {
         let invalid = |_| ApiError::bad_request(format!("invalid filter 'stars={text}'"));

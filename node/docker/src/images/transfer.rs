@@ -92,7 +92,8 @@ fn run_in_sequence<T: Send + 'static>(
     start: fn(App, T) -> BoxFuture<'static, Result<Lines, ApiError>>,
 ) -> impl Stream<Item = Value> + Send + 'static {
     let streams = futures::stream::unfold(transfers.into_iter(), move |mut rest| {
-        let (next, app) = (rest.next(), app.clone());
+        let next = rest.next();
+        let app = app.clone();
         async move {
             Some(match start(app, next?).await {
                 Ok(lines) => (lines, rest),
@@ -262,7 +263,8 @@ fn missing_locally(name: &str) -> HttpResponse {
 
 async fn push_one(app: &App, rpc: v1::ImagePushRequest) -> Result<Lines, ApiError> {
     let (name, tag) = split(&rpc.reference);
-    let (name, tag) = (name.to_owned(), tag.unwrap_or_default().to_owned());
+    let name = name.to_owned();
+    let tag = tag.unwrap_or_default().to_owned();
     let stored = inspect_image(app, rpc.reference.clone()).await?;
     let size = stored.manifest_json.len();
     let messages = app.shoald.local().image_push(rpc).await?;

@@ -90,7 +90,8 @@ pub(super) async fn prune(app: App, request: Request) -> Result<HttpResponse, Ap
     };
     let mut removed = Vec::new();
     for summary in all(&app).await? {
-        let (network, spec) = (&summary.network, &summary.network.spec);
+        let network = &summary.network;
+        let spec = &summary.network.spec;
         let is_older = until.is_none_or(|until| network.meta.created_at.0 < until);
         let is_selected = is_older && filters.labels(&spec.labels) && !filters.excluded(&spec.labels);
         // Stopped containers need the links network, which their users cannot create again.
@@ -105,7 +106,8 @@ pub(super) async fn prune(app: App, request: Request) -> Result<HttpResponse, Ap
 }
 
 async fn remove_network(app: &App, network: &Network) -> Result<(), ApiError> {
-    let (name, id) = (&network.spec.name, &network.id);
+    let name = &network.spec.name;
+    let id = &network.id;
     let rpc = v1::RemoveNetworkRequest {
         reference: id.to_string(),
         request_id: request_id(),

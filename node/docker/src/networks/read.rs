@@ -52,7 +52,8 @@ pub(super) async fn list(app: App, request: Request) -> Result<HttpResponse, Api
 }
 
 pub(super) async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
-    let (name, scope) = (request.name(), request.text("scope"));
+    let name = request.name();
+    let scope = request.text("scope");
     // The default network gets its subnet with the cluster, whose pools depend on the host's routes.
     if name == DEFAULT_BRIDGE && !app.is_read_only {
         implicit_cluster::ensure(&app).await?;
@@ -108,7 +109,8 @@ async fn get_known(app: &App, reference: &str) -> Result<NetworkSummary, ApiErro
 /// Returns the entry of `Containers` for an overlay network's load balancer, which in Shoal is the node's router.
 /// Docker lists it while the node has members of the network.
 fn load_balancer(summary: &NetworkSummary) -> Option<(String, Value)> {
-    let (network, spec) = (&summary.network, &summary.network.spec);
+    let network = &summary.network;
+    let spec = &summary.network.spec;
     if spec.driver != NetworkDriver::Overlay || spec.ingress {
         return None;
     }

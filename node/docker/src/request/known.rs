@@ -27,7 +27,8 @@ pub(super) fn check_query(call: &Call, query: &BTreeMap<String, Vec<String>>) ->
             "" | "0" | "no" | "false" | "none" | "null" | "[]" | "{}"
         )
     };
-    let (method, path) = (call.method, call.path);
+    let method = call.method;
+    let path = call.path;
     let mut unsupported = docker_only_parameters(call).split_ascii_whitespace();
     let requested = |name: &&str| {
         !call.query.contains(name) && query.get(*name).is_some_and(|values| values.iter().any(is_set))

@@ -63,7 +63,8 @@ impl<S> EscapingStream<S> {
 impl Scanner {
     /// Consumes `input` and returns the positions of the bytes to escape.
     fn scan(&mut self, input: &[u8]) -> Vec<usize> {
-        let (mut positions, mut at) = (Vec::new(), 0);
+        let mut positions = Vec::new();
+        let mut at = 0;
         while let Some(&byte) = input.get(at) {
             let mut skip = |left: u64| {
                 let skipped = usize::try_from(left).unwrap_or(usize::MAX).min(input.len() - at);
@@ -203,7 +204,8 @@ mod tests {
         let expect = requests("f={%22%C3%A4%22:[%22%3C%23%3E%22]}&g=%22");
         for size in (1..40).chain([4096]) {
             let mut stream = EscapingStream::new(input.as_bytes());
-            let (mut output, mut buffer) = (Vec::new(), vec![0; size]);
+            let mut output = Vec::new();
+            let mut buffer = vec![0; size];
             while let count @ 1.. = stream.read(&mut buffer).await.unwrap() {
                 output.extend(&buffer[..count]);
             }

@@ -161,7 +161,8 @@ fn update_image(
     shown: &TaskSpec,
     requested: &TaskSpec,
 ) -> Resolution {
-    let (was, is) = (&shown.container, &requested.container);
+    let was = &shown.container;
+    let is = &requested.container;
     if (&was.image, &was.image_digest) != (&is.image, &is.image_digest) {
         next.container.image.clone_from(&is.image);
         next.container.image_digest.clone_from(&is.image_digest);

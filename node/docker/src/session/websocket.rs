@@ -30,7 +30,8 @@ pub(super) fn accept_key(key: &[u8]) -> String {
 pub(super) fn unwrap(socket: impl AsyncRead + AsyncWrite + Send + 'static) -> DuplexStream {
     let (ours, theirs) = duplex(CHUNK_BYTES);
     tokio::spawn(async move {
-        let ((from_client, to_client), (output, input)) = (split(socket), split(ours));
+        let (from_client, to_client) = split(socket);
+        let (output, input) = split(ours);
         let to_client = Mutex::new(to_client);
         tokio::select! {
             _closed = receive(from_client, input, &to_client) => {}

@@ -67,7 +67,8 @@ pub(super) fn rotations(trust: &v1::Trust) -> u64 {
 
 /// Returns whether this `ForceRotate` starts a rotation. The value is not stored, so only the next one can.
 pub(super) fn starts_rotation(requested: u64, trust: &v1::Trust) -> Result<bool, ApiError> {
-    let (current, next) = (rotations(trust), rotations(trust) + 1);
+    let current = rotations(trust);
+    let next = rotations(trust) + 1;
     if [0, current].contains(&requested) {
         Ok(false)
     } else if requested != next {

@@ -35,7 +35,8 @@ pub(super) async fn events(app: App, request: Request) -> Result<HttpResponse, A
         until,
         resume: None,
     };
-    let (hides_commands, execs) = (app.is_read_only, app.execs.clone());
+    let hides_commands = app.is_read_only;
+    let execs = app.execs.clone();
     let hides_tasks = crate::containers::is_compose(&request.headers);
     // Subscribe before responding: clients rely on receiving every event after the headers.
     let reader = JournalReader::open(app, rpc).await?;

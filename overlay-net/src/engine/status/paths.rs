@@ -113,7 +113,8 @@ fn address_problem(address: IpAddr) -> Problem {
 }
 
 fn unreachable_problem(node: SocketAddr, silence: Unreachable, is_alive: bool) -> Problem {
-    let (node, port) = (node.ip(), node.port());
+    let port = node.port();
+    let node = node.ip();
     let description = match silence {
         Unreachable::OneWay => format!(
             "packets from the node {node} arrive here, but packets to it are lost: unless an outage has just ended, \

@@ -92,7 +92,8 @@ impl NftSocket {
                 if let Some(named) =
                     RuleLocation::of_rule(&list).filter(|named| !named.table.starts_with(ours))
                 {
-                    let (table, chain) = (named.table.to_owned(), named.chain.to_owned());
+                    let table = named.table.to_owned();
+                    let chain = named.chain.to_owned();
                     rules.push((header[0], table, chain, read_foreign_rule(&list)));
                 }
             },
@@ -231,7 +232,8 @@ fn denial(list: &Attributes<'_>) -> Option<Vec<Expression>> {
 /// Returns the link match of a rule that has no other condition and only counts, logs and accepts.
 fn accepts(list: &Attributes<'_>) -> Option<LinkMatch> {
     let expressions = list.clone().get(wire::NFTA_RULE_EXPRESSIONS)?;
-    let (mut kind, mut link) = (None, None);
+    let mut kind = None;
+    let mut link = None;
     for (_, expression) in attributes(expressions) {
         let fields = attributes(expression);
         let data = attributes(fields.clone().get(wire::NFTA_EXPR_DATA)?);

@@ -28,7 +28,8 @@ impl PortMatch {
 
     /// Returns `None` for a rule without such a condition.
     pub(super) fn read(rule: &Attributes<'_>) -> Option<Self> {
-        let (mut found, mut has_loaded_port) = (Self::default(), false);
+        let mut found = Self::default();
+        let mut has_loaded_port = false;
         for (_, expression) in attributes(rule.clone().get(wire::NFTA_RULE_EXPRESSIONS)?) {
             let data = attributes(
                 attributes(expression)

@@ -63,7 +63,8 @@ fn probes(number: u64) -> Vec<Output> {
 /// Runs four rounds in which these steps are acknowledged. Returns the outputs other than messages, and
 /// the end time.
 fn rounds(protocol: &mut NodeProtocol, answered: &[Option<u8>], from: Instant) -> (Vec<Output>, Instant) {
-    let (mut now, mut outputs) = (from, Vec::new());
+    let mut now = from;
+    let mut outputs = Vec::new();
     for _ in 0..4 {
         outputs.extend(protocol.handle(Input::Wake, now));
         for step in answered {
@@ -89,7 +90,8 @@ const ALL: [Option<u8>; 8] = [
 
 #[test]
 fn on_demand_check_runs_several_rounds() {
-    let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let start = Instant::now();
     protocol.handle(tables(&[]), start);
     let (_, now) = rounds(&mut protocol, &ALL, start);
     let test = |ticket| Input::Check { ticket };
@@ -120,7 +122,8 @@ fn on_demand_check_runs_several_rounds() {
 
 #[test]
 fn reports_unreachable_node_until_it_responds() {
-    let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let start = Instant::now();
     assert_eq!(protocol.handle(tables(&[]), start), probes(1));
     let (outputs, mut now) = rounds(&mut protocol, &ALL, start);
     assert_eq!(outputs, []);
@@ -150,7 +153,8 @@ fn reports_unreachable_node_until_it_responds() {
 
 #[test]
 fn does_not_report_a_down_node_as_unreachable() {
-    let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let start = Instant::now();
     protocol.handle(tables(&[]), start);
     let (outputs, now) = rounds(&mut protocol, &[], start + PROBE_TIMEOUT);
     assert_eq!(
@@ -172,7 +176,8 @@ fn does_not_report_a_down_node_as_unreachable() {
 
 #[test]
 fn delayed_message_does_not_imply_one_way_path() {
-    let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let start = Instant::now();
     protocol.handle(tables(&[]), start);
     protocol.handle(Input::Wake, start + PROBE_TIMEOUT);
     let late = incoming(Message::Test {
@@ -188,7 +193,8 @@ fn delayed_message_does_not_imply_one_way_path() {
 
 #[test]
 fn discovers_path_mtu() {
-    let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let start = Instant::now();
     protocol.handle(tables(&[]), start);
     let (outputs, now) = rounds(&mut protocol, &[None, Some(5), Some(3), Some(6), Some(4)], start);
     assert_eq!(
@@ -205,7 +211,8 @@ fn discovers_path_mtu() {
 
 #[test]
 fn confirms_request_once_condition_holds() {
-    let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let now = Instant::now();
     protocol.handle(tables(&[TASK]), now);
     let agreed = || sent(Message::Agreed { number: 3 });
     for about in [Condition::Unserved(vec![TASK]), Condition::Mine(vec![TASK])] {
@@ -246,7 +253,8 @@ fn task_on(node: IpAddr) -> Input {
 fn retransmitted_request_drains_only_the_senders_backends() {
     let leaving = vec![Output::Leaving(vec![TASK])];
     for (task_node, expected) in [(NODE, leaving), ([192, 0, 2, 4].into(), Vec::new())] {
-        let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+        let mut protocol = NodeProtocol::default();
+        let now = Instant::now();
         protocol.handle(task_on(task_node), now);
         let request = Message::Ask {
             number: 3,
@@ -259,7 +267,8 @@ fn retransmitted_request_drains_only_the_senders_backends() {
 
 #[test]
 fn confirms_address_once_no_other_node_has_it() {
-    let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let now = Instant::now();
     protocol.handle(task_on([192, 0, 2, 4].into()), now);
     let request = Message::Ask {
         number: 3,
@@ -291,7 +300,8 @@ fn start_waits_only_for_responsive_nodes_in_its_network() {
             .networks
             .insert(id.parse().unwrap(), Arc::new(network));
     }
-    let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let now = Instant::now();
     protocol.handle(Input::Tables(tables), now);
     let waits = |protocol: &mut NodeProtocol, ticket, about| {
         let outputs = protocol.handle(Input::Confirm { ticket, about }, now);
@@ -328,7 +338,8 @@ fn start_waits_only_for_responsive_nodes_in_its_network() {
 
 #[test]
 fn retransmits_requests_and_times_out() {
-    let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let start = Instant::now();
     let about = || Condition::Unserved(vec![TASK]);
     let settle = |ticket| Input::Confirm {
         ticket,
@@ -364,10 +375,12 @@ fn retransmits_requests_and_times_out() {
 #[test]
 fn timeout_starts_a_probe_round_only_for_a_silent_node() {
     for is_heard in [false, true] {
-        let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+        let mut protocol = NodeProtocol::default();
+        let start = Instant::now();
         protocol.handle(tables(&[]), start);
         let (_, next_round) = rounds(&mut protocol, &ALL, start);
-        let (start, about) = (next_round - IDLE_INTERVAL / 2, Condition::Unserved(vec![TASK]));
+        let start = next_round - IDLE_INTERVAL / 2;
+        let about = Condition::Unserved(vec![TASK]);
         protocol.handle(Input::Confirm { ticket: 1, about }, start);
         if is_heard {
             protocol.handle(
@@ -375,7 +388,8 @@ fn timeout_starts_a_probe_round_only_for_a_silent_node() {
                 start + CONFIRM_TIMEOUT / 2,
             );
         }
-        let (end, number) = (start + CONFIRM_TIMEOUT, protocol.paths.get(NODE).unwrap().number);
+        let end = start + CONFIRM_TIMEOUT;
+        let number = protocol.paths.get(NODE).unwrap().number;
         let mut outputs = protocol.handle(Input::Wake, end);
         outputs.extend(protocol.handle(Input::Wake, end));
         outputs.retain(|output| matches!(output, Output::Send { .. }));
@@ -386,11 +400,13 @@ fn timeout_starts_a_probe_round_only_for_a_silent_node() {
 
 #[test]
 fn late_acknowledgement_ends_the_retries() {
-    let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let start = Instant::now();
     protocol.handle(tables(&[]), start);
     let (_, now) = rounds(&mut protocol, &ALL, start);
     protocol.handle(Input::Wake, now);
-    let (number, now) = (protocol.paths.get(NODE).unwrap().number, now + PROBE_TIMEOUT);
+    let number = protocol.paths.get(NODE).unwrap().number;
+    let now = now + PROBE_TIMEOUT;
     assert_eq!(protocol.handle(Input::Wake, now), probes(number + 1));
     for step in ALL {
         protocol.handle(incoming(Message::Heard { number, step }), now);
@@ -400,7 +416,8 @@ fn late_acknowledgement_ends_the_retries() {
 
 #[test]
 fn flush_skips_excepted_nodes() {
-    let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+    let mut protocol = NodeProtocol::default();
+    let now = Instant::now();
     protocol.handle(tables(&[]), now);
     let flush = |ticket, except| Input::Flush {
         ticket,
@@ -422,7 +439,8 @@ fn flush_skips_excepted_nodes() {
 
 /// Runs the next round on a path that carries the steps from `largest` on. Returns the number of probes.
 fn answer_round(protocol: &mut NodeProtocol, largest: u8, rtt: Duration) -> usize {
-    let (now, mut count) = (protocol.next_deadline().unwrap(), 0);
+    let now = protocol.next_deadline().unwrap();
+    let mut count = 0;
     for output in protocol.handle(Input::Wake, now) {
         if let Output::Send {
             message: Message::Test { number, step },

@@ -197,7 +197,8 @@ fn others() -> impl Strategy<Value = OtherNodes> {
             let addresses = hosts.iter().flat_map(|host| dual_stack(network, *host).iter());
             let free: Vec<IpAddr> = addresses.filter(|a| others.node_of(*a).is_none()).collect();
             let node = IpAddr::from([192, 0, 2, 20 + number]);
-            let (plain, sealed) = (&mut others.nodes, &mut others.encrypted);
+            let plain = &mut others.nodes;
+            let sealed = &mut others.encrypted;
             plain.insert(node, []);
             sealed.insert(node, []);
             let there = if network == ENCRYPTED { sealed } else { plain };

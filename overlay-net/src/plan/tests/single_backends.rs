@@ -84,7 +84,8 @@ proptest! {
     #[test]
     fn narrow_plans_converge(batches in proptest::collection::vec((edits(), any::<bool>()), 1..6)) {
         let mut old = mesh_state(None);
-        let (mut observed, local) = (converge(&old), old.endpoints.clone());
+        let mut observed = converge(&old);
+let local = old.endpoints.clone();
         for (edits, is_attached) in batches {
             let mut new = old.clone();
             new.endpoints = if is_attached { local.clone() } else { BTreeMap::new() };

@@ -155,7 +155,8 @@ mod tests {
     fn run(resolvers: &[(u64, u8)], first_lag: Option<Lag>) -> (Option<u8>, u128, Vec<(usize, Lag)>) {
         let start = Instant::now();
         let lags = (0..resolvers.len()).map(|index| if index == 0 { first_lag } else { None });
-        let (mut race, mut now) = (Race::new(lags.collect(), start), start);
+        let mut race = Race::new(lags.collect(), start);
+        let mut now = start;
         let mut answers = std::collections::BTreeSet::new();
         loop {
             match race.next(now) {
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_dead_first_resolver_delays_only_the_first_queries() {
-        let (found, missing) = ([DEAD, (10, NOERROR)], [DEAD, (10, NXDOMAIN)]);
+        let found = [DEAD, (10, NOERROR)];
+        let missing = [DEAD, (10, NXDOMAIN)];
         assert_eq!(run(&found, None), (Some(1), 1010, vec![(0, Lag::Slow)]));
         assert_eq!(run(&found, Some(Lag::Slow)), (Some(1), 60, vec![]));
         assert_eq!(run(&missing, None), (Some(1), 4000, vec![(0, Lag::Silent)]));

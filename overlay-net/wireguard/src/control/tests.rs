@@ -298,7 +298,8 @@ fn stays_reachable_during_key_change() {
     net.queue_packet(0);
     net.run(60_000, |_, _| true);
     let next = Key([3; 32]).clamped();
-    let (now, at) = (net.ms, net.nodes[0].at);
+    let now = net.ms;
+    let at = net.nodes[0].at;
     // The peer learns the new key first.
     let known = format!("public_key={}\nendpoint={at}", next.public().to_hex());
     net.nodes[1].configure(&known, now);
@@ -342,7 +343,8 @@ fn restarted_node_initiates_on_unknown_session() {
     // Packets from an unknown address are ignored.
     let before = net.sent.len();
     let packet = [[4, 0, 0, 0].as_slice(), &[9; 36]].concat();
-    let (from, to) = ("192.0.2.66:6".parse().unwrap(), net.nodes[0].at);
+    let from = "192.0.2.66:6".parse().unwrap();
+    let to = net.nodes[0].at;
     net.deliver(from, to, &packet);
     net.run(5_000, |_, _| true);
     assert_eq!(net.sent.len(), before);
@@ -391,7 +393,8 @@ fn requires_cookie_under_load() {
     let (_, first) = crate::noise::initiate(&stranger, &public, &Key::ZERO, &[255; 12]).unwrap();
     let mut message = [&[1, 0, 0, 0, 1, 2, 3, 4], first.as_slice(), &[0; 32]].concat();
     crate::cookies::MacKeys::new(&public).sign(&mut message, None);
-    let (from, to) = ("192.0.2.66:6".parse().unwrap(), net.nodes[1].at);
+    let from = "192.0.2.66:6".parse().unwrap();
+    let to = net.nodes[1].at;
     let flood = |net: &mut Net| {
         for _ in 0..MAX_HANDSHAKE_RATE {
             net.deliver(from, to, &message);
@@ -435,7 +438,8 @@ fn follows_roaming_peer() {
 #[test]
 fn applies_and_reports_settings() {
     let mut net = Net::new();
-    let (one, other) = (Key([5; 32]).to_hex(), Key([6; 32]).to_hex());
+    let one = Key([5; 32]).to_hex();
+    let other = Key([6; 32]).to_hex();
     let node = &mut net.nodes[0];
     let allowed = |node: &Node| {
         let text = node.control.describe(7, 0);

@@ -8,7 +8,8 @@ use shoal_tests::{Host, Lan, ScheduledJob, cluster, finish};
 fn every_run_executes_once_while_leaders_are_killed() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one", "two", "three"], &[])?;
-    let (mut job, mut count) = (ScheduledJob::create(&mut hosts, 1)?, 0);
+    let mut job = ScheduledJob::create(&mut hosts, 1)?;
+    let mut count = 0;
     for _ in 0..5 {
         job.kill_leader(|| ())?;
         count = job.executions(count + 2)?.len();

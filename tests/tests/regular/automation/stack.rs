@@ -50,10 +50,8 @@ fn the_count_and_the_settings_survive_deploys() -> Result<()> {
     host.shoal(&DEPLOY)?;
     wait_for(&host, "service why app_work", "Last scaled: from 1 to 2")?;
     let settings = || -> Result<_> {
-        let (work, report) = (
-            &host.inspect("service", "app_work")?["Spec"],
-            &host.inspect("service", "app_report")?["Spec"],
-        );
+        let work = &host.inspect("service", "app_work")?["Spec"];
+        let report = &host.inspect("service", "app_report")?["Spec"];
         let restart = &report["TaskTemplate"]["RestartPolicy"]["Condition"];
         Ok([
             &work["Mode"],

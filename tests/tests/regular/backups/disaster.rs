@@ -59,7 +59,8 @@ fn a_cluster_with_postgres_is_rebuilt_on_new_machines() -> Result<()> {
         return Ok(());
     }
     let lan = Lan::new()?;
-    let (mut old, server) = (cluster(&lan, &["one"], &["two"])?, S3Server::on_lan(&lan)?);
+    let mut old = cluster(&lan, &["one"], &["two"])?;
+    let server = S3Server::on_lan(&lan)?;
     let keys = format!(
         "AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n",
         S3Server::ACCESS_KEY,
@@ -98,7 +99,8 @@ fn a_cluster_with_postgres_is_rebuilt_on_new_machines() -> Result<()> {
     drop(old);
 
     let new = vec![lan.host("one")?, lan.host("two")?];
-    let (one, section) = (&new[0], "After losing all machines");
+    let one = &new[0];
+    let section = "After losing all machines";
     one.write_file("/root/keys.txt", &keys)?;
     one.write_file("/root/password.txt", password)?;
     follow_manual(one, &server, section, "cluster restore", "")?;

@@ -8,7 +8,8 @@ use shoal_tests::{Lan, Postgres, SLEEP, cluster, finish, nodes, text};
 fn a_database_under_load_moves_and_is_drained_without_losing_a_commit() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     one.load_postgres()?;
     one.shoal(&["volume", "create", "data"])?;
     one.wait_volume("data", "Node", "one")?;
@@ -75,7 +76,9 @@ fn a_database_under_load_moves_and_is_drained_without_losing_a_commit() -> Resul
 fn a_project_folder_moves_onto_a_mount_point_and_is_exported_and_imported_remotely() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, two, laptop) = (&hosts[0], &hosts[1], lan.client("laptop")?);
+    let one = &hosts[0];
+    let two = &hosts[1];
+    let laptop = lan.client("laptop")?;
     let folder = "/srv/app/uploads";
     let service =
         format!("image: busybox:1, command: {SLEEP:?}, stop_grace_period: 0s, volumes: ['./uploads:/data']");

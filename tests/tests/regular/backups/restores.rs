@@ -7,7 +7,8 @@ use shoal_tests::{Host, Lan, Restic, cluster, finish, folder_store, json_lines, 
 #[test]
 fn a_volume_is_restored_to_a_point_in_time_and_restic_reads_its_backups() -> Result<()> {
     let hosts = vec![Host::with_busybox("points")?];
-    let (host, store) = (&hosts[0], folder_store(&hosts)?);
+    let host = &hosts[0];
+    let store = folder_store(&hosts)?;
     database(host, host.name())?;
     host.run_script(
         "db.1",

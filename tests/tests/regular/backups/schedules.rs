@@ -160,7 +160,8 @@ fn run_after_held_backup(host: &Host, args: &[&str]) -> Result<()> {
 #[test]
 fn a_failed_backup_saves_nothing_and_leaves_the_container_running() -> Result<()> {
     let hosts = vec![Host::with_busybox("failures")?];
-    let (host, store) = (&hosts[0], folder_store(&hosts)?);
+    let host = &hosts[0];
+    let store = folder_store(&hosts)?;
     let path = store.display().to_string();
     fails(host, &["backup", "store", "create", "other", &path], "password")?;
     database(host, host.name())?;

@@ -30,7 +30,8 @@ fn serve(
 }
 
 fn receive_mail(mut stream: &TcpStream) -> Result<String> {
-    let (mut lines, mut mail) = (BufReader::new(stream).lines().map_while(Result::ok), Vec::new());
+    let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let mut mail = Vec::new();
     stream.write_all(b"220 test\r\n")?;
     while let Some(command) = lines.next() {
         if command == "DATA" {
@@ -54,11 +55,9 @@ fn add(host: &Host, url: &str, args: &[&str]) -> Result<Output> {
 fn a_crash_loop_is_sent_once_and_its_end_by_the_next_leader() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one", "two", "three"], &[])?;
-    let (hook, mails, beats) = (
-        serve(&lan, 80, receive_http)?,
-        serve(&lan, 25, receive_mail)?,
-        serve(&lan, 81, receive_http)?,
-    );
+    let hook = serve(&lan, 80, receive_http)?;
+    let mails = serve(&lan, 25, receive_mail)?;
+    let beats = serve(&lan, 81, receive_http)?;
     let next = || -> Result<Value> { Ok(serde_json::from_str(&hook.recv_timeout(ALERT_TIMEOUT)??)?) };
     let one = &hosts[0];
     let mail = ["mail", "--mail-from=shoal@a.test", "--mail-to=ops@a.test"];

@@ -12,7 +12,9 @@ use std::{
 #[test]
 fn autolock_and_key_rotation() -> Result<()> {
     let lan = Lan::new()?;
-    let (mut one, mut two, mut three) = (lan.host("one")?, lan.host("two")?, lan.host("three")?);
+    let mut one = lan.host("one")?;
+    let mut two = lan.host("two")?;
+    let mut three = lan.host("three")?;
     let old = extract_key(&one.shoal(&["cluster", "init", "--autolock"])?)?;
     ensure!(is_sealed(&one)?);
     join(&two, &one, "manager")?;

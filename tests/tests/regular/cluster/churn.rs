@@ -41,7 +41,8 @@ fn churn_loses_no_packets_and_converges() -> Result<()> {
     let flows = (0..3).map(|from| Datagrams::start(&nets[from], &nets[(from + 1) % 3]));
     let flows: Vec<_> = flows.collect::<Result<_>>()?;
 
-    let (mut dice, mut replicas) = (Dice::new(7), [1; SERVICES.len()]);
+    let mut dice = Dice::new(7);
+    let mut replicas = [1; SERVICES.len()];
     let end = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < end {
         let number = dice.roll(SERVICES.len());

@@ -29,7 +29,8 @@ fn deploy_strictly(laptop: &Host) -> Result<String> {
 fn edited_folders_arrive_until_a_task_changes_them() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, laptop) = (&hosts[0], laptop(&lan, &hosts[0])?);
+    let one = &hosts[0];
+    let laptop = laptop(&lan, &hosts[0])?;
     let web =
         "  web: {<<: *all, volumes: ['./conf:/conf', './key:/conf/key:ro', './acme.json:/acme.json']}\n";
     write_project(&laptop, web)?;
@@ -130,7 +131,8 @@ fn tasks_reach_themselves_and_each_other_before_they_are_healthy() -> Result<()>
 fn bad_release_shows_its_output_and_taken_port_is_reported() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, laptop) = (&hosts[0], laptop(&lan, &hosts[0])?);
+    let one = &hosts[0];
+    let laptop = laptop(&lan, &hosts[0])?;
     let release = |command: &str, ports: &str| {
         let web = format!(
             "services:

@@ -67,7 +67,8 @@ impl Drop for FaultInjector {
 fn manager_restarts_after_disk_failure_and_keeps_tasks() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one", "two", "three"], &[])?;
-    let (one, three) = (&hosts[0], &hosts[2]);
+    let one = &hosts[0];
+    let three = &hosts[2];
     one.create("web", &["--mode=global"], &SLEEP)?;
     let before = one.running("web", 3)?;
 
@@ -97,7 +98,8 @@ fn manager_restarts_after_disk_failure_and_keeps_tasks() -> Result<()> {
 fn address_is_reused_only_after_full_node_drops_it() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster_with(&lan, &["one"], &["two"], &with_own_disk())?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     // The /29 has six usable addresses: one VIP for each of the two services, and four for tasks.
     one.shoal(&["network", "create", "--subnet=10.9.0.0/29", "tiny"])?;
     let on = |node| ["--network", "tiny", "--constraint", node];

@@ -84,7 +84,8 @@ fn encrypted_network_spans_hosts_and_hides_traffic() -> Result<()> {
     let mut hosts = cluster(&lan, &["one"], &["two", "three"])?;
     hosts[0].shoal(&["network", "create", "--opt", "encrypted", "sealed"])?;
     hosts[0].shoal(&["network", "create", "--opt", "encrypted=false", "open"])?;
-    let (encrypted_tasks, plain_tasks) = (create(&hosts, "sealed")?, create(&hosts, "open")?);
+    let encrypted_tasks = create(&hosts, "sealed")?;
+    let plain_tasks = create(&hosts, "open")?;
     let capture = Capture::start(&lan)?;
     wait_all_reachable(&encrypted_tasks, "web-sealed")?;
     // Every HTTP response contains `STATUS_OK`, so the capture would show it if the traffic were not

@@ -32,7 +32,8 @@ configs: { site: { file: token } }
 /// Runs `dev up` under a umask and returns the file modes inside a container and of the daemon's files.
 fn modes(umask: &str) -> Result<(String, BTreeSet<String>)> {
     let host = Host::new("umask", HostOptions::default())?;
-    let (state, run) = (host.state_dir().display().to_string(), host.run_dir());
+    let state = host.state_dir().display().to_string();
+    let run = host.run_dir();
     let shoal = shoal_tests::dist().join("dev/shoal").display().to_string();
     let up = format!(
         "umask {umask}; {shoal} dev up --detach --state-dir {state} --run-dir {}",
@@ -54,7 +55,8 @@ fn modes(umask: &str) -> Result<(String, BTreeSet<String>)> {
 
 #[test]
 fn no_mode_depends_on_the_umask() -> Result<()> {
-    let (open, strict) = (modes("000")?, modes("077")?);
+    let open = modes("000")?;
+    let strict = modes("077")?;
     ensure!(open == strict, "{open:#?}\n{strict:#?}");
     for line in [
         "0022",

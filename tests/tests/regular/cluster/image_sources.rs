@@ -28,7 +28,8 @@ fn deploy(hosts: &[Host], (image, size): (&str, u64), flags: &str, tasks: usize)
 fn receivers_pass_the_image_on_and_can_be_promoted() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three", "four", "five"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     let size = two.import_random("first", RANDOM_BYTES)?;
     let copies = deploy(
         &hosts,
@@ -66,7 +67,8 @@ fn receivers_pass_the_image_on_and_can_be_promoted() -> Result<()> {
 fn manager_relays_for_an_unreachable_source_and_a_corrupt_one_is_replaced() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
-    let (two, to_three) = (&hosts[1], "--constraint node.hostname==three");
+    let two = &hosts[1];
+    let to_three = "--constraint node.hostname==three";
     let listener = two.net()?.inside(|| TcpListener::bind("0.0.0.0:2377"))??;
     let size = two.import_random("taken", RANDOM_BYTES)?;
     let copies = deploy(&hosts, ("taken", size), to_three, 1)?;

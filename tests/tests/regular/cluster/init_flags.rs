@@ -44,7 +44,8 @@ fn wait_log(host: &Host, needle: &str) -> Result<()> {
 fn data_path_port_and_snapshot_settings_apply() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = vec![lan.host("one")?, lan.host("two")?];
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     hosts.iter().try_for_each(Host::load_busybox)?;
     expect_error(one, "cluster init --data-path-port=49152", "1024 to 49151")?;
     shoal(one, "cluster init --data-path-port=4790 --max-snapshots=3")?;
@@ -184,10 +185,12 @@ fn restore_needs_only_the_password_and_the_ca(lan: &Lan, manager: &Host) -> Resu
 fn an_external_ca_signs_the_certificates_of_nodes_and_clients() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = vec![lan.host("one")?, lan.host("two")?];
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     make_certificates(one)?;
     let cacert = |name: &str| format!("cacert={}/{name}.pem", one.dir().display());
-    let (root, other) = (cacert("root"), cacert("other"));
+    let root = cacert("root");
+    let other = cacert("other");
     let http = format!("--external-ca=protocol=cfssl,url=http://{FIRST}:8888");
     let https = format!("--external-ca=protocol=cfssl,url=https://{FIRST}:8889/api/v1/cfssl/sign");
 

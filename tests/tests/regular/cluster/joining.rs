@@ -10,7 +10,8 @@ use shoal_tests::{Lan, SLEEP, WAIT_TIMEOUT, text, until};
 fn worker_runs_its_share_of_a_service() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     one.create("web", &["--replicas", "4"], &SLEEP)?;
     let spread = spread(one, "web", 4)?;
     ensure!(
@@ -78,7 +79,8 @@ fn rejected_join_reports_cause_and_next_step() -> Result<()> {
             .trim_end()
             .to_owned())
     };
-    let (valid, foreign) = (token(&hosts[0])?, token(&other)?);
+    let valid = token(&hosts[0])?;
+    let foreign = token(&other)?;
     let (start, _) = valid.rsplit_once('-').context("no token")?;
     let wrong = format!("{start}-{}", "0".repeat(25));
     let manager = "198.51.100.11";
@@ -214,7 +216,8 @@ fn cloned_state_directory_does_not_start() -> Result<()> {
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     let mut copy = lan.host("copy")?;
     copy.kill_daemon()?;
-    let (from, to) = (hosts[1].state_dir(), copy.state_dir());
+    let from = hosts[1].state_dir();
+    let to = copy.state_dir();
     copy.run("rm", &format!("-r {}", to.display()))?;
     let status = std::process::Command::new("cp")
         .arg("-a")

@@ -15,7 +15,8 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[test]
 fn hosts_share_no_files() -> Result<()> {
     let lan = Lan::new()?;
-    let (one, two) = (lan.client("one")?, lan.client("two")?);
+    let one = lan.client("one")?;
+    let two = lan.client("two")?;
     let in_host_dir = one.dir().join("file");
     fs::write(&in_host_dir, "one")?;
     ensure!(one.read_file(&in_host_dir)? == "one" && two.read_file(&in_host_dir).is_err());

@@ -78,7 +78,8 @@ fn joining_manager_receives_multi_chunk_snapshot() -> Result<()> {
     const CONFIG_BYTES: u64 = 400_000;
     let lan = Lan::new()?;
     let hosts = vec![lan.host("one")?, lan.host("two")?];
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     one.shoal(&["cluster", "init", "--snapshot-interval=1"])?;
     let file = one.dir().join("config");
     io::copy(
@@ -112,7 +113,8 @@ fn joining_manager_receives_multi_chunk_snapshot() -> Result<()> {
 fn promote_and_demote() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     one.create("web", &["--mode", "global"], &SLEEP)?;
     let before = one.running("web", 3)?;
     let output = one.shoal(&["node", "promote", "two", "three"])?;
@@ -158,7 +160,8 @@ fn promote_and_demote() -> Result<()> {
 fn a_manager_that_cannot_start_is_retried() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     let listener = two.net()?.inside(|| TcpListener::bind("0.0.0.0:2377"))??;
     one.shoal(&["node", "promote", "two"])?;
     until("the reason in `cluster info`", WAIT_TIMEOUT, || {
@@ -177,7 +180,8 @@ fn a_manager_that_cannot_start_is_retried() -> Result<()> {
 fn a_manager_leaves_and_comes_back() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one", "two", "three"], &[])?;
-    let (one, three) = (&hosts[0], &hosts[2]);
+    let one = &hosts[0];
+    let three = &hosts[2];
     one.create("web", &["--replicas", "3"], &SLEEP)?;
     three.shoal(&["cluster", "leave"])?;
     ensure!(three.containers()?.is_empty(), "{:?}", three.containers()?);
@@ -252,7 +256,8 @@ fn recover_after_quorum_loss() -> Result<()> {
 fn force_removed_manager_stops_and_reports_next_step() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one", "two", "three"], &[])?;
-    let (one, three) = (&hosts[0], &hosts[2]);
+    let one = &hosts[0];
+    let three = &hosts[2];
     one.create("web", &["--mode", "global"], &SLEEP)?;
     one.running("web", 3)?;
     one.shoal(&["node", "rm", "--force", "three"])?;

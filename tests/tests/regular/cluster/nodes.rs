@@ -42,7 +42,8 @@ fn from_outside(lan: &Lan, home: &Host, args: &[&str]) -> Result<String> {
 fn images_and_containers_of_any_node_are_reached_through_any_manager() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     one.create("web", &["--mode", "global"], &SLEEP)?;
     one.running("web", 2)?;
     let local = two.shoal(&["ps", "-q"])?;
@@ -174,7 +175,8 @@ fn exec_attach_and_logs_reach_a_worker_through_every_manager() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     hosts.push(lan.host("three")?);
-    let (one, three) = (&hosts[0], &hosts[2]);
+    let one = &hosts[0];
+    let three = &hosts[2];
     let token = one.shoal(&["cluster", "join-token", "-q", "manager"])?;
     let args = [
         "cluster",

@@ -162,7 +162,8 @@ fn data_directory_pins_all_its_users_to_one_node() -> Result<()> {
 fn tasks_follow_existing_and_created_host_paths() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     two.write_file("/srv/media/film", "film\n")?;
     write_project(
         one,

@@ -51,7 +51,8 @@ fn a_join_whose_response_was_lost_is_repeated_with_the_spent_token() -> Result<(
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &[])?;
     hosts.push(lan.host("two")?);
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     let token = one.shoal(&["cluster", "join-token", "-q", "--once", "worker"])?;
     let join = ["cluster", "join", "--token", token.trim(), &address(0)];
     // The connection breaks later each time, until the manager has accepted the request.

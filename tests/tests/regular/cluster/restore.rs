@@ -120,8 +120,10 @@ fn expect_shop(manager: &Host) -> Result<()> {
 
 #[test]
 fn a_file_restores_a_destroyed_cluster_on_new_machines() -> Result<()> {
-    let (lan, shared) = (Lan::new()?, Shared::new()?);
-    let (one, two) = (shared.host(&lan, "one")?, lan.host("two")?);
+    let lan = Lan::new()?;
+    let shared = Shared::new()?;
+    let one = shared.host(&lan, "one")?;
+    let two = lan.host("two")?;
     shoal(&one, "cluster init --autolock")?;
     join(&two, &one, "worker")?;
     // Only the worker has the image, and it runs all the tasks.
@@ -137,7 +139,8 @@ fn a_file_restores_a_destroyed_cluster_on_new_machines() -> Result<()> {
     expect_lines(&printed, &["with 2 images"])?;
     destroy([one, two])?;
 
-    let (mut one, two) = (shared.host(&lan, "one")?, lan.host("two")?);
+    let mut one = shared.host(&lan, "one")?;
+    let two = lan.host("two")?;
     let printed = shared.shoal(&one, "cluster restore $DIR/prod.backup")?;
     expect_lines(&printed, &["with 2 images", "on hold", unlock_key.trim()])?;
     ensure!(
@@ -186,7 +189,8 @@ fn a_file_restores_a_destroyed_cluster_on_new_machines() -> Result<()> {
 
 #[test]
 fn a_store_receives_scheduled_backups_and_restores_any_of_them() -> Result<()> {
-    let (lan, shared) = (Lan::new()?, Shared::new()?);
+    let lan = Lan::new()?;
+    let shared = Shared::new()?;
     let options = HostOptions {
         daemon_args: vec!["--metrics-address=127.0.0.1:9323".to_owned()],
         ..HostOptions::default()
@@ -291,9 +295,12 @@ fn expect_restic_reads(shared: &Shared) -> Result<()> {
 
 #[test]
 fn survivors_keep_their_tasks_until_the_cluster_is_resumed() -> Result<()> {
-    let (lan, shared) = (Lan::new()?, Shared::new()?);
+    let lan = Lan::new()?;
+    let shared = Shared::new()?;
     let mut hosts = cluster(&lan, &["one", "two"], &["three"])?;
-    let (old, two, three) = (&hosts[0], &hosts[1], &hosts[2]);
+    let old = &hosts[0];
+    let two = &hosts[1];
+    let three = &hosts[2];
     let on = |node: &str| format!("--constraint=node.hostname=={node}");
     old.create("kept", &[&on("two")], &SLEEP)?;
     old.create("changed", &[&on("three"), "--env", "AGE=old"], &SLEEP)?;
@@ -312,7 +319,9 @@ fn survivors_keep_their_tasks_until_the_cluster_is_resumed() -> Result<()> {
     )?;
     destroy([hosts.remove(0)])?;
 
-    let (one, two, three) = (shared.host(&lan, "one")?, &hosts[0], &hosts[1]);
+    let one = shared.host(&lan, "one")?;
+    let two = &hosts[0];
+    let three = &hosts[1];
     shared.shoal(&one, "cluster restore $DIR/prod.backup")?;
     let rejoin = format!("cluster rejoin {}", address(&one)?);
     expect_error(shoal(&late, &rejoin), "joined after")?;
@@ -355,7 +364,8 @@ fn a_manager_that_still_leads_gives_way_to_a_cluster_restored_from_s3() -> Resul
     if shoal_tests::skips_without("seaweedfs")? {
         return Ok(());
     }
-    let (lan, shared) = (Lan::new()?, Shared::new()?);
+    let lan = Lan::new()?;
+    let shared = Shared::new()?;
     let server = S3Server::on_lan(&lan)?;
     let keys = format!(
         "AWS_ACCESS_KEY_ID={}\nAWS_SECRET_ACCESS_KEY={}\n",
@@ -368,7 +378,8 @@ fn a_manager_that_still_leads_gives_way_to_a_cluster_restored_from_s3() -> Resul
         S3Server::url("prod"),
         server.endpoint()
     );
-    let (mut old, worker) = (shared.host(&lan, "old")?, lan.host("worker")?);
+    let mut old = shared.host(&lan, "old")?;
+    let worker = lan.host("worker")?;
     shoal(&old, "cluster init --autolock")?;
     join(&worker, &old, "worker")?;
     old.load_busybox()?;

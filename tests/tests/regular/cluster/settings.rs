@@ -27,7 +27,8 @@ fn settings(host: &Host) -> Result<String> {
 fn containers_use_the_data_path_and_settings_take_effect() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = vec![lan.host("one")?, lan.host("two")?];
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     // Add a second link and block UDP on the first, so that tunnels can only use the second.
     for (host, number) in [(one, 1), (two, 2)] {
         host.load_busybox()?;

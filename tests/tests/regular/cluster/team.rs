@@ -23,9 +23,8 @@ volumes: {cache: {}}
 fn an_operator_works_in_one_stack_until_removed() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (laptop, admin) = (lan.client("laptop")?, |line: &str| {
-        hosts[0].shoal(&Vec::from_iter(line.split(' ')))
-    });
+    let laptop = lan.client("laptop")?;
+    let admin = |line: &str| hosts[0].shoal(&Vec::from_iter(line.split(' ')));
     admin("user create ci --role operator --stack shop")?;
     let token = admin("token create --user ci --expires 1d")?;
     let address = admin("node inspect self --format {{.ManagerStatus.Addr}}")?;

@@ -36,10 +36,12 @@ fn expect_only_root(hosts: &[Host], root: &str) -> Result<()> {
 fn a_rotation_restarts_no_task_and_locks_the_old_root_out() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one", "two"], &["three"])?;
-    let (one, laptop) = (&hosts[0], lan.client("laptop")?);
+    let one = &hosts[0];
+    let laptop = lan.client("laptop")?;
     one.create("web", &["--mode", "global"], &SLEEP)?;
     one.wait_running("web", 3)?;
-    let (tasks, old) = (shoal(one, "service ps -q web")?, shoal(one, "cluster ca")?);
+    let tasks = shoal(one, "service ps -q web")?;
+    let old = shoal(one, "cluster ca")?;
     let ann = shoal(one, "cluster client-cert --name ann")?;
     add_context(&laptop, "ann", &ann)?;
     add_context(&laptop, "bob", &shoal(one, "cluster client-cert --name bob")?)?;
@@ -162,7 +164,8 @@ fn a_manager_rejoins_a_cluster_that_was_restored_with_its_old_root() -> Result<(
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &[])?;
     hosts.push(lan.host("two")?);
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     hosts
         .iter()
         .try_for_each(|it| it.write_file("/srv/password", "a long enough password"))?;
@@ -195,7 +198,8 @@ fn limited_tokens_end_and_reading_a_token_is_recorded() -> Result<()> {
         let output = shoal(&hosts[0], &format!("cluster join-token {flags} worker"))?;
         Ok(output.rsplit_once("shoal ").context("no command")?.1.to_owned())
     };
-    let (once, revoked) = (command("--once")?, command("--expires 1h")?);
+    let once = command("--once")?;
+    let revoked = command("--expires 1h")?;
     shoal(&hosts[1], &once)?;
     for line in [once, command("--expires 1ms")?] {
         expect_refusal(&hosts[2], &line, "no longer")?;
@@ -219,7 +223,8 @@ fn limited_tokens_end_and_reading_a_token_is_recorded() -> Result<()> {
 fn a_workers_image_needs_approval_and_its_socket_is_audited() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one", "two"], &["three"])?;
-    let (follower, worker) = (&hosts[1], &hosts[2]);
+    let follower = &hosts[1];
+    let worker = &hosts[2];
     let create = |name: &str| format!("service create --init --name {name} 127.0.0.1:9/{name} sleep 600");
     for name in ["app", "db"] {
         shoal(worker, &format!("image tag busybox:1 127.0.0.1:9/{name}"))?;

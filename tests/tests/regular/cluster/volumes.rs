@@ -37,7 +37,8 @@ fn wait_why(manager: &Host, expect: &[&str]) -> Result<()> {
 fn a_database_returns_to_the_node_of_its_volume() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, two) = (&hosts[0], &hosts[1]);
+    let one = &hosts[0];
+    let two = &hosts[1];
     availability(one, "one", "drain")?;
     let mount = "type=volume,source=data,target=/data";
     one.create("db", &["--mount", mount], &DATABASE)?;

@@ -153,7 +153,8 @@ fn check_named_contexts_and_outputs(host: &Host, directory: &str) -> Result<()> 
     let dockerfile = "FROM base AS work\nRUN --mount=from=other,target=/other cp /other/file /copy\n\
         FROM other\nCOPY --from=work /copy /deep/\nCOPY large /\n";
     fs::write(format!("{directory}/Named"), dockerfile)?;
-    let (out, archive) = (host.dir().join("out"), host.dir().join("out.tar"));
+    let out = host.dir().join("out");
+    let archive = host.dir().join("out.tar");
     for output in [
         format!("type=local,dest={}", out.display()),
         format!("type=tar,dest={}", archive.display()),

@@ -130,7 +130,8 @@ fn build_errors_are_reported() -> Result<()> {
         docker_fails(&host, &["build", &context], expect)?;
     }
     // An archive that ends in the middle of a file.
-    let (whole, cut) = (host.dir().join("whole.tar"), host.dir().join("cut.tar"));
+    let whole = host.dir().join("whole.tar");
+    let cut = host.dir().join("cut.tar");
     host.run("tar", &format!("-C {context} -cf {} Dockerfile", whole.display()))?;
     fs::write(&cut, &fs::read(&whole)?[..600])?;
     let body = format!("@{}", cut.display());

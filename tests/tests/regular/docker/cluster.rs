@@ -236,7 +236,8 @@ fn swarm_init_and_leave() -> Result<()> {
 #[test]
 fn a_second_node_joins_runs_a_task_and_is_removed() -> Result<()> {
     let lan = Lan::new()?;
-    let (one, two) = (lan.host("one")?, lan.host("two")?);
+    let one = lan.host("one")?;
+    let two = lan.host("two")?;
     one.load_busybox()?;
     let output = docker(&one, &["swarm", "init"])?;
     let join = output
@@ -295,7 +296,8 @@ fn a_second_node_joins_runs_a_task_and_is_removed() -> Result<()> {
 fn check_worker_serves_its_containers(worker: &Host) -> Result<()> {
     let listed = rows(worker, &["ps", "-f", "label=a=b"])?;
     ensure!(listed.len() == 1, "{listed:#?}");
-    let (id, name) = (text(&listed[0], "ID"), text(&listed[0], "Names"));
+    let id = text(&listed[0], "ID");
+    let name = text(&listed[0], "Names");
     for reference in [id.as_str(), &name, "web.1"] {
         let found = inspected(worker, "container", reference)?;
         ensure!(

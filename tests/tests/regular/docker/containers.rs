@@ -176,7 +176,8 @@ fn check_inspection(host: &Host) -> Result<()> {
         found["NetworkSettings"]["Networks"]["bridge"]["IPAddress"] != "",
         "{found:#}"
     );
-    let (id, bridge) = (text(&found, "Id"), inspected(host, "network", "bridge")?);
+    let id = text(&found, "Id");
+    let bridge = inspected(host, "network", "bridge")?;
     ensure!(bridge["Containers"][&id]["Name"] == "web", "{bridge:#}");
     let sized = call(host, "200", "GET /containers/web/json?size=1", &Value::Null)?;
     ensure!(

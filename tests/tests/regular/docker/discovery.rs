@@ -98,10 +98,8 @@ fn traefik_and_prometheus_discover_containers() -> Result<()> {
         ("web", "front", &["run", "-d"][..]),
         ("api", "back", &["service", "create", "-q"]),
     ] {
-        let (labels, page) = (
-            labels(name),
-            format!("echo {name} > /tmp/index.html; exec httpd -f -p 0.0.0.0:80 -h /tmp"),
-        );
+        let labels = labels(name);
+        let page = format!("echo {name} > /tmp/index.html; exec httpd -f -p 0.0.0.0:80 -h /tmp");
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let program = ["busybox:1", "sh", "-c", &page];
         docker(

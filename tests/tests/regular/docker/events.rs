@@ -158,7 +158,8 @@ fn one_stream_follows_a_new_node_through_a_restart() -> Result<()> {
 fn each_node_reports_its_own_containers() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (manager, worker) = (&hosts[0], &hosts[1]);
+    let manager = &hosts[0];
+    let worker = &hosts[1];
     let create = "service create -d --name web --init --constraint node.role==worker busybox:1 sleep 1000";
     run(manager, create)?;
     manager.wait_running("web", 1)?;

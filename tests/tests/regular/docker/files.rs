@@ -32,7 +32,8 @@ fn cp_diff_export_and_commit() -> Result<()> {
 
     let dir = host.dir().join("copied");
     fs::create_dir(&dir)?;
-    let (file, destination) = (dir.join("in"), dir.display().to_string());
+    let file = dir.join("in");
+    let destination = dir.display().to_string();
     fs::write(&file, "from outside")?;
 
     for state in ["running", "ended"] {

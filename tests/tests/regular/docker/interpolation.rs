@@ -180,7 +180,8 @@ fn compare(dir: &Path, cases: &[Case]) -> Result<usize> {
     );
     // Compose also parses Shoal's output, so that both results have the same notation.
     fs::write(dir.join("printed.yaml"), found.stdout)?;
-    let (expected, found) = (environment(&expected)?, environment(&compose("printed.yaml")?)?);
+    let expected = environment(&expected)?;
+    let found = environment(&compose("printed.yaml")?)?;
     for (index, case) in cases.iter().enumerate() {
         let [expected, found] = [&expected, &found].map(|values| &values[format!("K{index}")]);
         if expected != found {

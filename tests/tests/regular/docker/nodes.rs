@@ -41,12 +41,14 @@ fn check_app(host: &Host, before: &Value) -> Result<bool> {
 #[test]
 fn containers_stay_with_their_node_through_init_join_and_leave() -> Result<()> {
     let lan = Lan::new()?;
-    let (one, two) = (lan.host("one")?, lan.host("two")?);
+    let one = lan.host("one")?;
+    let two = lan.host("two")?;
     one.load_busybox()?;
     two.load_busybox()?;
     call(&one, "404", "GET /networks/back", &Value::Null)?;
     run(&one, "system prune -f")?;
-    let (first, second) = (start_app(&one)?, start_app(&two)?);
+    let first = start_app(&one)?;
+    let second = start_app(&two)?;
     docker_fails(&one, &["service", "ls"], NO_MANAGER)?;
     docker_fails(&one, &["network", "create", "-d", "overlay", "wide"], NO_MANAGER)?;
 

@@ -27,7 +27,8 @@ fn certificates(host: &Host, dir: &Path) -> Result<()> {
         at("ca.pem")
     ))?;
     for (name, usage) in [("server", "serverAuth"), ("client", "clientAuth")] {
-        let (own, extensions) = (dir.join(name), at("extensions"));
+        let own = dir.join(name);
+        let extensions = at("extensions");
         fs::create_dir(&own)?;
         fs::copy(dir.join("ca.pem"), own.join("ca.pem"))?;
         fs::write(
@@ -158,7 +159,8 @@ fn a_revoked_client_certificate_loses_dockers_api() -> Result<()> {
     let mut host = Host::new("revoked", HostOptions::default())?;
     let dir = host.dir().join("certificates");
     certificates(&host, &dir)?;
-    let (server, client) = (dir.join("server"), dir.join("client"));
+    let server = dir.join("server");
+    let client = dir.join("client");
     host.set_daemon_args(&[
         "--docker-listen",
         ADDRESS,

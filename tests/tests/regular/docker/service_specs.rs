@@ -119,7 +119,8 @@ fn check_service_errors(host: &Host, sent: &Value) -> Result<()> {
     let with_network =
         json!({"TaskTemplate": {"ContainerSpec": {"Image": "busybox:1"}, "Networks": [{"Target": "back"}]}});
     let node = get_json(host, "/nodes")?[0].take();
-    let (id, version) = (node["ID"].as_str().context("no ID")?, &node["Version"]["Index"]);
+    let id = node["ID"].as_str().context("no ID")?;
+    let version = &node["Version"]["Index"];
     let demote = format!("POST /nodes/{id}/update?version={version}");
     for (status, line, body, phrase) in [
         ("409", create, sent, "service web already exists"),

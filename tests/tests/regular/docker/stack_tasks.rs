@@ -38,7 +38,8 @@ fn running(host: &Host, name: &str) -> Result<Value> {
 /// Checks the node's task and its network, and returns the parts that must be equal on all nodes.
 fn check_task(host: &Host) -> Result<Value> {
     let task = running(host, "database")?;
-    let (id, labels) = (text(&task, "Id"), &task["Config"]["Labels"]);
+    let id = text(&task, "Id");
+    let labels = &task["Config"]["Labels"];
     ensure!(task["Name"] == "/database", "{task:#}");
     ensure!(
         task["Config"]["Hostname"] == format!("db-{}", host.name()),
@@ -107,7 +108,8 @@ fn check_compose_leaves_task(host: &Host) -> Result<()> {
 fn every_node_shows_a_task_by_name_labels_and_network() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
-    let (manager, worker) = (&hosts[0], &hosts[1]);
+    let manager = &hosts[0];
+    let worker = &hosts[1];
     // An alias of the same name keeps the task spec equal, as it is after an upgrade.
     deploy(
         manager,
@@ -122,7 +124,8 @@ fn every_node_shows_a_task_by_name_labels_and_network() -> Result<()> {
         running(worker, "database")?["Id"] == unnamed,
         "the name replaced the task"
     );
-    let (on_manager, on_worker) = (check_task(manager)?, check_task(worker)?);
+    let on_manager = check_task(manager)?;
+    let on_worker = check_task(worker)?;
     ensure!(on_manager == on_worker, "{on_manager:#}\n{on_worker:#}");
     docker_fails(
         worker,

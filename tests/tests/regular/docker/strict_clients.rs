@@ -84,17 +84,16 @@ fn swarm_objects(host: &Host) -> Result<()> {
     let managers = get_json(host, "/info")?["Swarm"]["RemoteManagers"].take();
     let expected = json!([{"NodeID": node["ID"], "Addr": node["ManagerStatus"]["Addr"]}]);
     ensure!(managers == expected, "{managers:#}");
-    let (id, version) = (node["ID"].as_str().context("no id")?, &node["Version"]["Index"]);
+    let id = node["ID"].as_str().context("no id")?;
+    let version = &node["Version"]["Index"];
     let update = format!("POST /nodes/{id}/update?version={version}");
     let error = call(host, "400", &update, &json!({"Role": "manager", "Name": "other"}))?;
     ensure!(error.to_string().contains("Name"), "{error}");
     call(host, "200", &update, &json!({"Role": "manager", "Name": ""}))?;
 
     for kind in ["secret", "config"] {
-        let (create, spec) = (
-            format!("POST /{kind}s/create"),
-            json!({"Name": "key", "Data": "eA==\n"}),
-        );
+        let create = format!("POST /{kind}s/create");
+        let spec = json!({"Name": "key", "Data": "eA==\n"});
         call(host, "201", &create, &spec)?;
         let error = call(host, "409", &create, &spec)?;
         let expected = format!("rpc error: code = AlreadyExists desc = {kind} key already exists");

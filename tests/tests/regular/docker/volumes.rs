@@ -63,13 +63,15 @@ fn volumes_exist_from_creation(host: &Host) -> Result<()> {
 }
 
 fn copies_reach_mounts(host: &Host) -> Result<()> {
-    let (source, bound) = (host.dir().join("source"), host.dir().join("bound"));
+    let source = host.dir().join("source");
+    let bound = host.dir().join("bound");
     fs::create_dir_all(source.join("srv/data/inner"))?;
     for file in ["srv/plain", "srv/data/in-volume", "srv/data/inner/in-bind"] {
         fs::write(source.join(file), file)?;
     }
     host.administer(&format!("mkdir {}", bound.display()))?;
-    let (source, bind) = (source.display(), bound.display());
+    let source = source.display();
+    let bind = bound.display();
     let mounts = format!("-v {bind}:/srv/data/inner -v data:/srv/data -v named:/fixed:ro");
     // The command does not exist, as is usual for a container that only serves for copies.
     run(host, &format!("create --name box {mounts} busybox:1 missing"))?;

@@ -67,7 +67,8 @@ fn running(host: &Host) -> Result<usize> {
 /// Waits until `count` tasks run and none waits for an address.
 fn wait_converged(host: &Host, count: usize, timeout: Duration) -> Result<()> {
     until(&format!("{count} to run and none to wait"), timeout, || {
-        let (running_count, why) = (running(host)?, host.shoal(&["service", "why", "a"])?);
+        let running_count = running(host)?;
+        let why = host.shoal(&["service", "why", "a"])?;
         ensure!(
             running_count == count && !why.contains("no-address"),
             "{running_count} run: {why}"
@@ -153,10 +154,8 @@ fn conntrack_flood_does_not_affect_other_containers() -> Result<()> {
     let host = with_blue("connections")?;
     let outside = Outside::new(&host)?;
     host.create_web("web", &["--network", "blue", "--replicas", "2", "-p", "8080:80"])?;
-    let (flooder, client_net) = (
-        client(&host, "flooder", &["blue"])?,
-        client(&host, "asker", &["blue"])?,
-    );
+    let flooder = client(&host, "flooder", &["blue"])?;
+    let client_net = client(&host, "asker", &["blue"])?;
     let vip = v4(&addresses(&client_net, "web", 2)?, 80)?;
     addresses(&client_net, "tasks.web", 4)?;
     let hammers = [

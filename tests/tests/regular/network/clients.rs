@@ -30,10 +30,8 @@ fn a_limited_port_serves_only_its_subnets_and_the_host() -> Result<()> {
     host.net()?.get(&addresses[0])?;
 
     let tasks = host.running("web", 1)?;
-    let (add, remove) = (
-        format!("--publish-from-add={OUTSIDE_V4}"),
-        format!("--publish-from-rm={OUTSIDE_V4}"),
-    );
+    let add = format!("--publish-from-add={OUTSIDE_V4}");
+    let remove = format!("--publish-from-rm={OUTSIDE_V4}");
     for (flags, expected) in [
         (
             &[&add, "--publish-from-rm=80=2001:db8::/64"][..],

@@ -195,7 +195,8 @@ fn container_network_is_repaired() -> Result<()> {
 #[test]
 fn vpn_and_gateway_changes_do_not_disrupt() -> Result<()> {
     let mut fixture = Fixture::new("roaming")?;
-    let (host, outside) = (fixture.host.net()?, fixture.outside.net.try_clone()?);
+    let host = fixture.host.net()?;
+    let outside = fixture.outside.net.try_clone()?;
     // Simulate a VPN: add an interface, route everything through it, then remove it.
     host.run("ip", "link add vpn0 type veth peer name vpn1")?;
     host.run("ip", "link set vpn1 up")?;

@@ -81,10 +81,8 @@ fn task_leaves_tables_before_stop_signal() -> Result<()> {
     let client_net = client(&host, "asker", &["blue"])?;
     addresses(&client_net, "tasks.leaver", 4)?;
     let tasks = host.running("leaver", 2)?;
-    let (stays, leaves) = (
-        host.task_net(&tasks[0])?.addresses()?,
-        host.task_net(&tasks[1])?.addresses()?,
-    );
+    let stays = host.task_net(&tasks[0])?.addresses()?;
+    let leaves = host.task_net(&tasks[1])?.addresses()?;
     let page = host.page_of(&tasks[1])?;
     host.shoal(&["service", "scale", "leaver=1"])?;
     host.wait_running("leaver", 1)?;

@@ -268,10 +268,8 @@ fn a_container_that_listens_on_port_53_still_finds_names() -> Result<()> {
 fn dns_flood_does_not_starve_other_containers() -> Result<()> {
     let host = with_blue("flood")?;
     host.create_web("web", &["--network", "blue"])?;
-    let (flooder, client_net) = (
-        client(&host, "flooder", &["blue"])?,
-        client(&host, "asker", &["blue"])?,
-    );
+    let flooder = client(&host, "flooder", &["blue"])?;
+    let client_net = client(&host, "asker", &["blue"])?;
     addresses(&client_net, "web", 2)?;
     let _guard = lock_flood();
     let flood = std::thread::spawn(move || flooder.flood_dns("web", FLOOD_TIME));

@@ -57,7 +57,8 @@ fn networks_are_isolated_and_service_can_join_several() -> Result<()> {
     host.shoal(&["network", "create", "--ipv6", "red"])?;
     host.create_web("web", &["--network", "blue"])?;
     host.create_web("both", &["--network", "blue", "--network", "red"])?;
-    let (blue, red) = (client(&host, "b", &["blue"])?, client(&host, "r", &["red"])?);
+    let blue = client(&host, "b", &["blue"])?;
+    let red = client(&host, "r", &["red"])?;
     let web: Vec<IpAddr> = [addresses(&blue, "web", 2)?, addresses(&blue, "tasks.web", 2)?].concat();
     for address in &web {
         blue.get(&socket_addr(*address, 80))?;
@@ -70,7 +71,8 @@ fn networks_are_isolated_and_service_can_join_several() -> Result<()> {
         red.lookup_code("web")? != 0,
         "the name resolves in another network"
     );
-    let (in_blue, in_red) = (addresses(&blue, "both", 2)?, addresses(&red, "both", 2)?);
+    let in_blue = addresses(&blue, "both", 2)?;
+    let in_red = addresses(&red, "both", 2)?;
     for (net, reachable, elsewhere) in [(&blue, &in_blue, &in_red), (&red, &in_red, &in_blue)] {
         for address in reachable {
             net.get(&socket_addr(*address, 80))?;

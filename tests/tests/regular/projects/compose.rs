@@ -284,7 +284,8 @@ services:
 #[test]
 fn the_manuals_job_deploys_with_a_token_and_the_commands_work_on_that_server() -> Result<()> {
     let lan = Lan::new()?;
-    let (hosts, runner) = (cluster(&lan, &["one"], &[])?, lan.client("runner")?);
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let runner = lan.client("runner")?;
     let project = "{name: shop, x-shoal: {targets: {prod: {}}}, services: {setup: {image: 'busybox:1', command: 'true'}, \
                    web: {build: ., init: true, command: sleep 999, deploy: {update_config: {monitor: 1ms}}}}}";
     runner.write_file("/srv/My Shop/compose.yaml", project)?;

@@ -20,7 +20,8 @@ fn write_web(host: &Host, keys: &str) -> Result<()> {
 #[test]
 fn a_deploy_reports_what_it_would_delete_or_leave_out() -> Result<()> {
     let lan = Lan::new()?;
-    let (hosts, laptop) = (cluster(&lan, &["one"], &[])?, lan.client("laptop")?);
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let laptop = lan.client("laptop")?;
     laptop.write_file("/srv/context", hosts[0].shoal(&["cluster", "client-cert"])?)?;
     write_web(
         &laptop,

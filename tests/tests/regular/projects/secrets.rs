@@ -37,7 +37,8 @@ fn a_generated_password_reaches_only_the_container_and_a_new_version_replaces_it
         output.status.success() && shown.contains("PASSWORD") && !shown.contains(&password),
         "{shown}"
     );
-    let (state, run) = (host.state_dir(), host.run_dir());
+    let state = host.state_dir();
+    let run = host.run_dir();
     expect(
         &host,
         &format!(

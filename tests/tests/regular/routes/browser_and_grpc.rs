@@ -51,7 +51,8 @@ fn a_browser_follows_the_redirect_and_uses_http2_and_a_websocket() -> Result<()>
 #[test]
 fn grpc_calls_streams_and_errors_pass_through() -> Result<()> {
     let host = Host::with_busybox("grpc")?;
-    let (net, dir) = (host.net()?, host.dir().display());
+    let net = host.net()?;
+    let dir = host.dir().display();
     let (certificate, key) = self_signed(&net, "DNS:localhost")?;
     fs::write(format!("{dir}/root.pem"), &certificate)?;
     fs::write(format!("{dir}/both.pem"), certificate + &key)?;

@@ -33,7 +33,8 @@ fn one_certificate_is_issued_although_the_leader_dies_during_the_order() -> Resu
 fn a_failure_shows_its_cause_and_a_certificate_is_renewed() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &[])?;
-    let (manager, pebble) = (&hosts[0], Pebble::start(&lan, &address(0), 12)?);
+    let manager = &hosts[0];
+    let pebble = Pebble::start(&lan, &address(0), 12)?;
     shoal(manager, "cluster update --http-port 81")?;
     pebble.enable(manager)?;
     create_web(manager, "--route shop.test:8000 --route refused.test:8000")?;

@@ -49,7 +49,8 @@ impl<S: Read + Write> Page<S> {
 
 /// Opens the page's socket at the first host, through OpenSSL.
 fn open_public(lan: &Lan) -> Result<(Page<UnixStream>, Background)> {
-    let ((near, far), mut command) = (UnixStream::pair()?, Command::new("openssl"));
+    let (near, far) = UnixStream::pair()?;
+    let mut command = Command::new("openssl");
     near.set_read_timeout(Some(WAIT_TIMEOUT))?;
     command.args([
         "s_client",
@@ -70,7 +71,8 @@ fn open_public(lan: &Lan) -> Result<(Page<UnixStream>, Background)> {
 fn only_managers_serve_the_dashboards_host_and_no_route_takes_it() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
-    let (manager, pebble) = (&mut hosts[0], Pebble::start(&lan, &address(0), 86_400)?);
+    let manager = &mut hosts[0];
+    let pebble = Pebble::start(&lan, &address(0), 86_400)?;
     let expect = |host, args, part| wait_for(part, || curl(&lan.net, &address(host), args));
     shoal(manager, "user create ann --role viewer --stack shop")?;
     fails(manager, "user invite ann", "--dashboard-host")?;
@@ -156,7 +158,8 @@ fn the_tunnel_lends_no_rights_and_survives_a_power_loss() -> Result<()> {
     wait_for("403", || curl(&lan.net, "127.0.0.1", "http://rebound.test:8100/"))?;
 
     shoal(&hosts[0], "user create ann --role viewer --stack shop")?;
-    let (mut viewer, list_users) = (open()?, json!({"id": 1, "call": "Users/ListUsers"}));
+    let mut viewer = open()?;
+    let list_users = json!({"id": 1, "call": "Users/ListUsers"});
     viewer.ask(json!({"token": shoal(&hosts[0], "token create --user ann --expires 1h")?.trim()}))?;
     ensure!(viewer.ask(list_users.clone())?["error"]["code"] == "ERROR_CODE_FORBIDDEN");
 

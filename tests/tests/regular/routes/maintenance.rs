@@ -21,7 +21,8 @@ configs:
 fn maintenance_applies_at_once_on_all_nodes_and_survives_a_deploy() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (one, deploy) = (&hosts[0], "stack deploy -c /srv/compose.yaml shop");
+    let one = &hosts[0];
+    let deploy = "stack deploy -c /srv/compose.yaml shop";
     one.write_file("/srv/compose.yaml", STACK)?;
     one.write_file("/srv/page.html", "\u{feff}<p>Back at 10</p>")?;
     shoal(one, deploy)?;

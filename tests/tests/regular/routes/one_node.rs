@@ -35,7 +35,8 @@ fn a_stack_is_served_with_its_secrets_until_it_is_removed() -> Result<()> {
     )?;
     host.start_daemon()?;
     host.load_busybox()?;
-    let (net, dir) = (host.net()?, host.dir().display());
+    let net = host.net()?;
+    let dir = host.dir().display();
     let get = |args: &str| curl(&net, "127.0.0.1", args);
     fs::write(format!("{dir}/compose.yaml"), COMPOSE)?;
     fs::write(
@@ -119,10 +120,8 @@ fn a_taken_port_and_a_failed_health_check_are_explained() -> Result<()> {
 
 /// Deploys a certificate with the key of another one.
 fn check_foreign_key(host: &Host) -> Result<()> {
-    let (pair, dir) = (
-        || self_signed(&host.net()?, "DNS:*.shop.test"),
-        host.dir().display(),
-    );
+    let pair = || self_signed(&host.net()?, "DNS:*.shop.test");
+    let dir = host.dir().display();
     fs::write(format!("{dir}/both.pem"), pair()?.0 + &pair()?.1)?;
     let output = host.shoal_output(&["stack", "deploy", "-c", &format!("{dir}/compose.yaml"), "shop"])?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;

@@ -144,7 +144,8 @@ fn a_translation_lets_no_request_through_that_traefik_stops() -> Result<()> {
         seed.is_multiple_of(2)
             .then_some("--entrypoints.websecure.http.tls=true"),
     );
-    let (traefik, net) = (Background(command.spawn()?), host.net()?);
+    let traefik = Background(command.spawn()?);
+    let net = host.net()?;
     let clients = [
         "--interface 127.0.0.2 -u user:word",
         "--interface 127.0.0.2",
@@ -159,7 +160,8 @@ fn a_translation_lets_no_request_through_that_traefik_stops() -> Result<()> {
             ))
         })?;
     }
-    let (mut passed, mut stopped) = (0, 0);
+    let mut passed = 0;
+    let mut stopped = 0;
     for (index, labels) in sites.iter().enumerate() {
         for flags in clients {
             let ask =

@@ -10,7 +10,8 @@ use tonic::transport::Endpoint;
 fn a_manager_collects_usage_and_names_silent_nodes() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (manager, worker) = (&hosts[0], &hosts[1]);
+    let manager = &hosts[0];
+    let worker = &hosts[1];
     create_web(
         manager,
         "--route shop.test:8000 --env STATUS=500 --constraint node.hostname==two",

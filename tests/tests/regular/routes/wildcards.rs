@@ -36,9 +36,11 @@ fn start_knot(lan: &Lan, dir: &Path) -> Result<Background> {
 
 #[test]
 fn a_wildcard_is_issued_through_a_signed_update_and_renewed_through_a_hook() -> Result<()> {
-    let (lan, dir) = (Lan::new()?, tempfile::tempdir()?);
+    let lan = Lan::new()?;
+    let dir = tempfile::tempdir()?;
     let hosts = cluster(&lan, &["one"], &[])?;
-    let (manager, _knot) = (&hosts[0], start_knot(&lan, dir.path())?);
+    let manager = &hosts[0];
+    let _knot = start_knot(&lan, dir.path())?;
     let knot = |args: &str| {
         lan.net
             .run("knotc", &format!("-s {}/knot.sock {args}", dir.path().display()))

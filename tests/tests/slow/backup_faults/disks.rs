@@ -45,7 +45,8 @@ fn a_bucket_that_refuses_or_vanishes_fails_the_backup() -> Result<()> {
         return Ok(());
     }
     let lan = Lan::new()?;
-    let (hosts, mut server) = (cluster(&lan, &["one"], &[])?, S3Server::on_lan(&lan)?);
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let mut server = S3Server::on_lan(&lan)?;
     let one = &hosts[0];
     one.s3_store(&server)?;
     database(one, 1)?;

@@ -72,7 +72,8 @@ impl Site {
         let lan = Lan::new()?;
         let mut hosts = cluster(&lan, &["one", "two"], &[])?;
         let store = folder_store(&hosts)?;
-        let (two, one) = (hosts.remove(1), hosts.remove(0));
+        let two = hosts.remove(1);
+        let one = hosts.remove(0);
         for host in [&one, &two] {
             host.run("mkdir", "-p /srv/bound /srv/host")?;
         }

@@ -19,7 +19,8 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub(crate) fn capture(host: &Host) -> Result<Self> {
-        let (here, router) = (host.net()?, host.router()?);
+        let here = host.net()?;
+        let router = host.router()?;
         let run = host.external_path(&host.run_dir());
         let processes = [host.daemon_pid()?, host.only_process("shoal-net")?];
         let parts = [
@@ -42,8 +43,8 @@ impl Snapshot {
     pub(crate) fn expect_same_as(&self, before: &Self) -> Result<()> {
         for (part, now) in &self.parts {
             let then = &before.parts[part];
-            let (added, removed): (Vec<_>, Vec<_>) =
-                (now.difference(then).collect(), then.difference(now).collect());
+            let added: Vec<_> = now.difference(then).collect();
+            let removed: Vec<_> = then.difference(now).collect();
             ensure!(
                 added.is_empty() && removed.is_empty(),
                 "{part}: added {added:#?}, removed {removed:#?}"

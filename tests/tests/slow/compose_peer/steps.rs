@@ -35,7 +35,8 @@ pub(super) fn generate(seed: u64) -> Vec<Step> {
 
 /// Changes the project in about half of all calls.
 fn edit(dice: &mut Dice, project: &mut Project) {
-    let (count, index) = (project.services.len(), dice.roll(project.services.len()));
+    let count = project.services.len();
+    let index = dice.roll(project.services.len());
     let service = &mut project.services[index];
     match dice.roll(16) {
         0..=2 => service.variable += 1,

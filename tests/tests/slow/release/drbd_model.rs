@@ -142,10 +142,8 @@ impl Comparison {
             "cut" | "heal" => {
                 self.is_cut = verb == "cut";
                 self.model.lose_link();
-                let (change, peer) = (
-                    if self.is_cut { "add" } else { "del" },
-                    &self.machines[1 - at].address,
-                );
+                let change = if self.is_cut { "add" } else { "del" };
+                let peer = &self.machines[1 - at].address;
                 self.run(at, &format!("ip route {change} blackhole {peer}"))?;
             }
             "power-cut" => {

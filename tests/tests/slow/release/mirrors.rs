@@ -176,7 +176,9 @@ fn remove(site: &Site<'_>) -> Result<()> {
 
 /// Sets up the site, runs `test` under load, checks the database and removes the site.
 fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
-    let (lan, acknowledged, is_over) = (Lan::new()?, Mutex::default(), AtomicBool::new(false));
+    let lan = Lan::new()?;
+    let acknowledged = Mutex::default();
+    let is_over = AtomicBool::new(false);
     let machines = start_servers(&lan)?;
     install_cluster(&machines, &super::programs())?;
     let mut site = Site {

@@ -51,7 +51,8 @@ fn expect(machine: &Machine, script: &str, expected: &str) -> Result<()> {
 #[test]
 fn limits_apply_and_the_user_unit_brings_containers_back() -> Result<()> {
     let lan = Lan::new()?;
-    let (machine, dir) = (start(&lan)?, tempfile::tempdir()?);
+    let machine = start(&lan)?;
+    let dir = tempfile::tempdir()?;
     machine.run(USER)?;
     fs::write(dir.path().join("busybox.tar"), busybox_archive("amd64")?)?;
     machine.feed("cat >/srv/busybox.tar", &dir.path().join("busybox.tar"))?;

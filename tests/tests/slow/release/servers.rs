@@ -53,10 +53,8 @@ fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Resul
         Machine::start(&lan, "two", 13)?,
         Machine::start(&lan, "three", 14)?,
     ];
-    let (s3, pebble) = (
-        S3Server::on_lan(&lan)?,
-        Pebble::start(&lan, &machines[0].address, 86_400)?,
-    );
+    let s3 = S3Server::on_lan(&lan)?;
+    let pebble = Pebble::start(&lan, &machines[0].address, 86_400)?;
     laptop.write_file(
         "/srv/shoal.deb",
         fs::read(trial_package(&programs(), tempfile::tempdir()?.path())?)?,
@@ -108,7 +106,8 @@ fn two_commands_turn_empty_servers_into_a_site_with_https_and_backups() -> Resul
 
 #[test]
 fn the_deb_and_the_tarball_serve_a_site_on_debian_13_across_a_reboot() -> Result<()> {
-    let (lan, packages) = (Lan::new()?, tempfile::tempdir()?);
+    let lan = Lan::new()?;
+    let packages = tempfile::tempdir()?;
     let laptop = lan.client("laptop")?;
     trial_package(&programs(), packages.path())?;
     for file in fs::read_dir(packages.path())? {

@@ -93,7 +93,8 @@ fn drop_packets(host: &Host, hooks: &[&str]) -> Result<()> {
 
 /// Injects faults for `seconds`, and until every kind has occurred.
 pub(crate) fn inject(hosts: &mut [Host], history: &History, seconds: u64, seed: u64) -> Result<()> {
-    let (started, duration) = (Instant::now(), Duration::from_secs(seconds));
+    let started = Instant::now();
+    let duration = Duration::from_secs(seconds);
     let mut dice = Dice::new(seed);
     let mut untried = FAULTS.to_vec();
     while !untried.is_empty() || started.elapsed() < duration {
@@ -145,7 +146,8 @@ fn inject_once(
     for (member, fault) in faults {
         fault.apply(&mut hosts[*member])?;
     }
-    let (started, since) = (Instant::now(), history.now());
+    let started = Instant::now();
+    let since = history.now();
     let is_healthy = |member: &usize| faults.iter().all(|(failed, _)| failed != member);
     let healthy: Vec<usize> = (0..hosts.len()).filter(is_healthy).collect();
     let has_quorum = healthy.len() > hosts.len() / 2;
@@ -160,7 +162,8 @@ fn inject_once(
     for (member, fault) in faults {
         fault.heal(&mut hosts[*member])?;
     }
-    let (all, since): (Vec<usize>, _) = ((0..hosts.len()).collect(), history.now());
+    let all: Vec<usize> = (0..hosts.len()).collect();
+    let since = history.now();
     until("writes through every member", WAIT_TIMEOUT, || {
         expect_writes(hosts, history, &all, since)
     })?;

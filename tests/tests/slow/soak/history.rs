@@ -142,7 +142,9 @@ impl Operation {
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (register, manager, value) = (self.register, self.manager, self.value);
+        let register = self.register;
+        let manager = self.manager;
+        let value = self.value;
         write!(f, "{:>14} ", self.started)?;
         match self.completed {
             Some(at) => write!(f, "{at:>14} ")?,
@@ -186,7 +188,9 @@ fn find_violation(operations: &[Operation], end: u64) -> Option<String> {
         registers.write(first.register, INITIAL, 0, Some(0));
     }
     for operation in operations {
-        let (register, value, started) = (operation.register, operation.value, operation.started);
+        let register = operation.register;
+        let value = operation.value;
+        let started = operation.started;
         let completed = operation.completed.filter(|at| *at <= end);
         match (operation.action, completed) {
             (Action::Write { .. }, _) => registers.write(register, value, started, completed),
@@ -253,7 +257,8 @@ mod tests {
         let write =
             |value, replaces, started| (Action::Write { replaces }, value, started, Some(started + 1));
         let read = |value, started| (Action::Read, value, started, Some(started + 1));
-        let (one, two) = (write(1, 0, 10), write(2, 1, 20));
+        let one = write(1, 0, 10);
+        let two = write(2, 1, 20);
         let unknown = (Action::Write { replaces: 2 }, 3, 30, None);
         for (operations, expected) in [
             (vec![one, two, unknown, read(2, 40)], None),

@@ -69,7 +69,8 @@ impl Users {
     /// connected.
     pub(crate) fn start(lan: &Lan, host: &Host, history: &Arc<History>, seed: u64) -> Result<Self> {
         let credentials = credentials(&host.shoal(&["cluster", "client-cert"])?)?;
-        let (net, history) = (lan.net.try_clone()?, history.clone());
+        let net = lan.net.try_clone()?;
+        let history = history.clone();
         let stop = Arc::<AtomicBool>::default();
         let stopped = stop.clone();
         let (connected, is_connected) = mpsc::channel();
@@ -201,7 +202,8 @@ impl User {
 
     /// Writes a new value, conditional on the version that was read.
     async fn write(&mut self, register: usize, service: v1::Service) {
-        let (replaces, value) = (value_in(Some(&service)), self.history.new_value());
+        let replaces = value_in(Some(&service));
+        let value = self.history.new_value();
         let mut spec = service.spec.unwrap_or_default();
         spec.labels.insert(LABEL.to_owned(), value.to_string());
         let request = v1::UpdateServiceRequest {

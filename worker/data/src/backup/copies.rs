@@ -91,7 +91,8 @@ impl FileCopy {
             .create(true)
             .truncate(self.blocks.size() == 0)
             .mode(0o600);
-        let (path, action) = (&self.path, "write the temporary copy");
+        let path = &self.path;
+        let action = "write the temporary copy";
         let file = options.open(path).context(action, path)?;
         self.is_present = self.blocks.update(pass, entry, &|change| {
             change.apply_to(&file).context(action, path)

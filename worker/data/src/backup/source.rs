@@ -161,7 +161,8 @@ impl ReadSource for Source {
     }
 
     fn entries(&self) -> Self::Iter {
-        let (source, backend) = (self.clone(), Arc::clone(&self.backend));
+        let source = self.clone();
+        let backend = Arc::clone(&self.backend);
         let indexes = (0..self.entries.len()).take_while(move |_| backend.check().is_ok());
         Box::new(indexes.filter_map(move |index| Some(source.source_entry(index, source.size_of(index)?))))
     }

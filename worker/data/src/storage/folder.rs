@@ -44,7 +44,8 @@ impl Folder {
     }
 
     fn files(&self, dir: &str) -> Result<Vec<(PathBuf, Metadata)>> {
-        let (mut files, mut pending) = (Vec::new(), vec![self.root.join(dir)]);
+        let mut files = Vec::new();
+        let mut pending = vec![self.root.join(dir)];
         while let Some(dir) = pending.pop() {
             for (path, metadata) in children(&dir)? {
                 match metadata.is_dir() {
@@ -143,7 +144,8 @@ fn within<T: Send + 'static>(
     path: &Path,
     operation: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let ((sender, receiver), path) = (channel(), path.to_owned());
+    let (sender, receiver) = channel();
+    let path = path.to_owned();
     thread::Builder::new().spawn(move || drop(sender.send(operation(&path))))?;
     let result = receiver.recv_timeout(limit).map_err(|_elapsed| {
         io::Error::other(format!(

@@ -157,7 +157,9 @@ impl Bucket {
         } else {
             FIRST_RETRY_PERIOD
         };
-        let (mut failed_at, mut backoff, mut timeout) = (None, MIN_BACKOFF, FIRST_TIMEOUT);
+        let mut failed_at = None;
+        let mut backoff = MIN_BACKOFF;
+        let mut timeout = FIRST_TIMEOUT;
         let value = loop {
             let region = self.region();
             let failure = match self
@@ -212,8 +214,8 @@ impl Bucket {
             match page.page_token.filter(|token| !token.is_empty()) {
                 None => return Ok(()),
                 token if token == options.page_token => {
-                    let (bucket, detail) =
-                        (self.config.bucket.clone(), "its listing does not end".to_owned());
+                    let bucket = self.config.bucket.clone();
+                    let detail = "its listing does not end".to_owned();
                     return Err(Error::Request { bucket, detail });
                 }
                 token => options.page_token = token,
@@ -222,7 +224,8 @@ impl Bucket {
     }
 
     fn explain(&self, failure: &Failure) -> Error {
-        let (bucket, endpoint) = (self.config.bucket.clone(), self.endpoint.clone());
+        let bucket = self.config.bucket.clone();
+        let endpoint = self.endpoint.clone();
         let text = match failure.refusal().filter(|refusal| !refusal.code.is_empty()) {
             Some(refusal) => format!("{}: {}", refusal.code, refusal.message),
             None => root_cause(failure),
@@ -285,7 +288,8 @@ impl Storage for Bucket {
     }
 
     fn directories(&self, dir: &str) -> Result<BTreeSet<String>> {
-        let (prefix, mut names) = (format!("{}/", self.key(dir)?), BTreeSet::new());
+        let prefix = format!("{}/", self.key(dir)?);
+        let mut names = BTreeSet::new();
         self.list_pages(dir, Some("/"), |page| {
             // A server that ignores the delimiter lists the files instead.
             let files = page.objects.iter().map(|object| object.location.to_string());
@@ -310,7 +314,9 @@ impl Storage for Bucket {
             };
             let response = within(timeout, client.get_opts(&key, options)).await?;
             let limit = timeout + transfer_time(response.range.end - response.range.start);
-            let (mut stream, mut chunks, start) = (response.into_stream(), Vec::new(), Instant::now());
+            let mut stream = response.into_stream();
+            let mut chunks = Vec::new();
+            let start = Instant::now();
             while let Some(chunk) = within(timeout, async { stream.next().await.transpose() }).await? {
                 if start.elapsed() > limit {
                     return Err(Failure::Timeout(limit));
@@ -337,7 +343,8 @@ impl Storage for Bucket {
                 .parse()
                 .expect("Base64 is valid in a header"),
         );
-        let (key, payload) = (self.key(path)?, PutPayload::from_iter(content));
+        let key = self.key(path)?;
+        let payload = PutPayload::from_iter(content);
         let stored = self.request(&headers, async |client, timeout| {
             let limit = timeout + transfer_time(payload.content_length() as u64);
             within(limit, client.put(&key, payload.clone())).await

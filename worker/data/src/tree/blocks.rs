@@ -68,7 +68,9 @@ impl Blocks {
         let Some(open) = pass.open(entry)? else {
             return Ok(false);
         };
-        let (file, size, path): (_, _, &Path) = (&open.file, open.stamp.size, &entry.path);
+        let file = &open.file;
+        let size = open.stamp.size;
+        let path: &Path = &entry.path;
         if self.size != size {
             apply(Change::Resize(size))?;
             self.size = size;

@@ -49,7 +49,8 @@ pub(crate) struct OpenFile {
 
 /// Repeats `round`, which returns the bytes that it has read, until it gets no shorter. Returns the last count.
 pub(crate) fn converge(mut round: impl FnMut() -> Result<u64>) -> Result<u64> {
-    let (mut bytes, mut previous) = (0, None);
+    let mut bytes = 0;
+    let mut previous = None;
     for _ in 0..MAX_ROUNDS {
         let start = Instant::now();
         bytes = round()?;

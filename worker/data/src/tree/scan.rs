@@ -100,7 +100,8 @@ impl Scanner<'_> {
 
     /// Decides by the name alone where possible, so that an excluded entry may be unreadable or vanish.
     fn is_excluded(&self, dir: &OwnedFd, name: &OsStr, path: &Path) -> bool {
-        let (excludes, text) = (&self.root.excludes, path.to_string_lossy());
+        let excludes = &self.root.excludes;
+        let text = path.to_string_lossy();
         let is_directory = || {
             let stat = fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW);
             stat.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory)

@@ -90,14 +90,16 @@ impl Writer {
     /// Creates a hard link to `existing`.
     pub(crate) fn link(&self, existing: &Path, path: &Path) -> Result<()> {
         self.attempt("create the hard link", path, || {
-            let ((from_dir, from), (dir, name)) = (self.parent(existing)?, self.parent(path)?);
+            let (from_dir, from) = self.parent(existing)?;
+            let (dir, name) = self.parent(path)?;
             Ok(fs::linkat(from_dir, from, dir, name, AtFlags::empty())?)
         })
     }
 
     pub(crate) fn rename(&self, old: &Path, path: &Path) -> Result<()> {
         self.attempt("rename a file to", path, || {
-            let ((from_dir, from), (dir, name)) = (self.parent(old)?, self.parent(path)?);
+            let (from_dir, from) = self.parent(old)?;
+            let (dir, name) = self.parent(path)?;
             Ok(fs::renameat(from_dir, from, dir, name)?)
         })
     }
@@ -205,7 +207,8 @@ fn set_owner(handle: &OwnedFd, attributes: &Attributes) -> io::Result<()> {
     if uid == u32::MAX || gid == u32::MAX {
         return Err(Errno::INVAL.into());
     }
-    let (user, group) = (Uid::from_raw(uid), Gid::from_raw(gid));
+    let user = Uid::from_raw(uid);
+    let group = Gid::from_raw(gid);
     fs::chownat(handle, "", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
     // Some network file systems report success and change nothing.
     let stat = fs::fstat(handle)?;

@@ -44,7 +44,8 @@ fn shoal_and_restic_restore_every_kind_of_entry() -> Result<()> {
 #[test]
 fn an_incremental_backup_reads_changed_files_and_uploads_changed_blocks() -> Result<()> {
     let store = Store::folder()?;
-    let (cold, hot) = (store.path("volume/cold"), store.path("volume/hot"));
+    let cold = store.path("volume/cold");
+    let hot = store.path("volume/hot");
     fs::write(&cold, noise(1, 6 * MIB))?;
     fs::write(&hot, noise(2, MIB))?;
     settle()?;
@@ -70,7 +71,8 @@ fn an_incremental_backup_reads_changed_files_and_uploads_changed_blocks() -> Res
 #[test]
 fn several_sources_are_saved_as_they_were_when_quiesced() -> Result<()> {
     let store = Store::folder()?;
-    let (volume, other) = (store.path("volume"), store.path("other"));
+    let volume = store.path("volume");
+    let other = store.path("other");
     populate(&volume)?;
     fs::create_dir(&other)?;
     fs::write(other.join("log"), "first")?;
@@ -87,7 +89,8 @@ fn several_sources_are_saved_as_they_were_when_quiesced() -> Result<()> {
     fs::rename(volume.join("sub"), volume.join("moved"))?;
     fs::remove_file(volume.join("program"))?;
     fs::write(other.join("log"), "second")?;
-    let (expected, before) = (describe(&volume)?, SystemTime::now());
+    let expected = describe(&volume)?;
+    let before = SystemTime::now();
     job.quiesce()?;
     job.expect("Captured")?;
     let instant = before.duration_since(UNIX_EPOCH)?.as_nanos()..UNIX_EPOCH.elapsed()?.as_nanos();

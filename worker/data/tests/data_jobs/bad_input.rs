@@ -72,7 +72,8 @@ fn damage_is_marked_until_a_check_passes() -> Result<()> {
     fs::write(store.path("volume/file"), noise(1, 300_000))?;
     let first = store.backup_live()?;
     let dir = store.path("store").join(REPOSITORY);
-    let (pack, marker) = (largest_file(&dir.join("data"))?, dir.join("damaged"));
+    let pack = largest_file(&dir.join("data"))?;
+    let marker = dir.join("damaged");
     let intact = fs::read(&pack)?;
     overwrite(&pack, 100_000, b"rot")?;
     let check = |read_only, read_percent| {

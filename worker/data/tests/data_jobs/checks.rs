@@ -36,7 +36,8 @@ fn save(store: &Store, seed: u64) -> Result<Saved> {
 #[test]
 fn damage_is_reported_while_another_read_is_pending() -> Result<()> {
     let store = Store::folder()?;
-    let (first, second) = (save(&store, 1)?, save(&store, 2)?);
+    let first = save(&store, 1)?;
+    let second = save(&store, 2)?;
     fs::remove_file(first.directories)?;
     // A pipe without a writer blocks its reader, like a slow store.
     fs::remove_file(&second.directories)?;

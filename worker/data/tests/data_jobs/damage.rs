@@ -35,7 +35,8 @@ fn backup_with_warning(store: &Store, text: &str) -> Result<Backup> {
 #[test]
 fn a_damaged_snapshot_is_listed_and_can_be_removed() -> Result<()> {
     let store = Store::folder()?;
-    let (bad, old) = (save(&store, 1)?, save(&store, 2)?);
+    let bad = save(&store, 1)?;
+    let old = save(&store, 2)?;
     fs::write(file(&store, "snapshots").join(&bad.id), "")?;
     let new = backup_with_warning(&store, &bad.id)?;
     fails(store.expire(&[&old]), &bad.id)?;

@@ -27,7 +27,8 @@ fn listing(content: &str) -> String {
 
 /// Returns a store whose server sends these responses in turn, and the heads of the requests.
 fn serve(responses: Vec<String>) -> Result<(Store, Receiver<String>)> {
-    let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0")?, channel());
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let (sender, requests) = channel();
     let mut store = Store::uninitialised()?;
     store.location = StoreLocation::S3(S3Bucket {
         endpoint: format!("http://{}", listener.local_addr()?),
@@ -38,7 +39,8 @@ fn serve(responses: Vec<String>) -> Result<(Store, Receiver<String>)> {
     });
     thread::spawn(move || -> Result<()> {
         for response in responses {
-            let (mut stream, mut head) = (BufReader::new(listener.accept()?.0), String::new());
+            let mut stream = BufReader::new(listener.accept()?.0);
+            let mut head = String::new();
             while stream.read_line(&mut head)? > 2 {}
             let length = head
                 .lines()
@@ -89,7 +91,8 @@ fn a_wrong_endpoint_or_addressing_style_names_the_remedy() -> Result<()> {
 
 #[test]
 fn an_upload_has_a_signed_checksum_and_its_refusal_is_quoted() -> Result<()> {
-    let (missing, empty) = (response("404 Not Found", ""), listing(""));
+    let missing = response("404 Not Found", "");
+    let empty = listing("");
     let refused = response(
         "400 Bad Request",
         "<Error><Code>No</Code><Message>not access-key</Message></Error>",

@@ -86,9 +86,11 @@ pub(crate) fn populate(dir: &Path) -> Result<()> {
 
 /// Returns the content and the metadata of every entry, including which names are the same file.
 pub(crate) fn describe(dir: &Path) -> Result<BTreeMap<PathBuf, String>> {
-    let (mut described, mut first_names) = (BTreeMap::new(), HashMap::new());
+    let mut described = BTreeMap::new();
+    let mut first_names = HashMap::new();
     for path in paths(dir)? {
-        let (meta, name) = (fs::symlink_metadata(&path)?, path.strip_prefix(dir)?.to_owned());
+        let meta = fs::symlink_metadata(&path)?;
+        let name = path.strip_prefix(dir)?.to_owned();
         let content = meta.is_file().then(|| fs::read(&path)).transpose()?;
         let text = format!(
             "{:o} {}:{} {:?} {} {:?} {:?} {:?} {:?}",
@@ -110,7 +112,8 @@ pub(crate) fn describe(dir: &Path) -> Result<BTreeMap<PathBuf, String>> {
 pub(crate) fn expect_tree(dir: &Path, expected: &BTreeMap<PathBuf, String>) -> Result<()> {
     let found = describe(dir)?;
     for path in expected.keys().chain(found.keys()) {
-        let (expected, found) = (expected.get(path), found.get(path));
+        let expected = expected.get(path);
+        let found = found.get(path);
         ensure!(
             expected == found,
             "{path:?}: expected {expected:?}, found {found:?}"
@@ -173,7 +176,8 @@ impl Drop for SmallDisk {
 }
 
 fn xattrs(path: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
-    let (mut names, mut value) = ([0; 4096], [0; 4096]);
+    let mut names = [0; 4096];
+    let mut value = [0; 4096];
     let length = llistxattr(path, &mut names)?;
     let names = std::str::from_utf8(&names[..length])?.split_terminator('\0');
     let read = |name: &str| {

@@ -50,7 +50,8 @@ fn a_bucket_stores_backups_and_its_failures_are_distinguished() -> Result<()> {
         store.location = StoreLocation::S3(bucket);
         fails(store.init(), message)?;
     }
-    let (mut secure, certificate) = (bucket(&server), server.tls_endpoint()?);
+    let mut secure = bucket(&server);
+    let certificate = server.tls_endpoint()?;
     secure.endpoint = certificate.0;
     store.location = StoreLocation::S3(secure.clone());
     fails(store.init(), "invalid peer certificate")?;

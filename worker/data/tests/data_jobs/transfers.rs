@@ -84,10 +84,8 @@ fn the_final_pass_reads_changed_files_and_sends_changed_blocks() -> Result<()> {
     settle()?;
     let mut transfer = Transfer::start(&[&from, &other], &[&to, &other_to])?;
     assert_eq!(transfer.sender.expect("Ready")?["remaining"], 0);
-    let (read, sent) = (
-        transfer.sender.bytes_read()?,
-        transfer.bytes_sent.load(Ordering::Relaxed),
-    );
+    let read = transfer.sender.bytes_read()?;
+    let sent = transfer.bytes_sent.load(Ordering::Relaxed);
     overwrite(&other.join("hot"), 9 * MIB, b"changed")?;
     overwrite(&other.join("hot"), MIB, &vec![0; MIB])?;
     fs::rename(other.join("wal-1"), other.join("wal-2"))?;
@@ -123,14 +121,16 @@ fn the_copy_is_exact_after_any_changes() -> Result<()> {
 #[test]
 fn a_huge_sparse_file_costs_only_its_data() -> Result<()> {
     let dir = temporary()?;
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+    let from = dir.path().join("from");
+    let to = dir.path().join("to");
     fs::create_dir(&from)?;
     File::create(from.join("disk"))?.set_len(1 << 40)?;
     overwrite(&from.join("disk"), 1 << 39, b"island")?;
     let mut transfer = Transfer::start(&[&from], &[&to])?;
     transfer.sender.expect("Ready")?;
     transfer.finish()?;
-    let (copy, mut island) = (File::open(to.join("disk"))?, [0; 6]);
+    let copy = File::open(to.join("disk"))?;
+    let mut island = [0; 6];
     std::os::unix::fs::FileExt::read_exact_at(&copy, &mut island, 1 << 39)?;
     assert_eq!((copy.metadata()?.len(), &island), (1 << 40, b"island"));
     Ok(())
@@ -140,7 +140,8 @@ fn a_huge_sparse_file_costs_only_its_data() -> Result<()> {
 fn a_cut_stream_or_a_full_disk_fails_both_sides() -> Result<()> {
     let dir = temporary()?;
     let _disk = SmallDisk::mount(dir.path().join("small"), "1m")?;
-    let (from, to) = (dir.path().join("from"), dir.path().join("small/to"));
+    let from = dir.path().join("from");
+    let to = dir.path().join("small/to");
     fs::create_dir(&from)?;
     let mut transfer = Transfer::start(&[&from], &[&to])?;
     transfer.sender.expect("Ready")?;

@@ -64,15 +64,15 @@ fn only_a_safe_request_is_repeated_after_a_task_has_died() -> Result<()> {
 fn a_response_that_hangs_or_breaks_off_never_looks_complete() -> Result<()> {
     let rig = Rig::new(&["localhost:PORT,timeout=3s", "other.localhost:PORT"])?;
     let start = |response| -> Result<_> {
-        let (client, mut task) = (
-            rig.send("GET /manual HTTP/1.1\nHost: localhost\n\n")?,
-            rig.next_manual()?,
-        );
+        let client = rig.send("GET /manual HTTP/1.1\nHost: localhost\n\n")?;
+        let mut task = rig.next_manual()?;
         write(&mut task, response)?;
         Ok((client, task))
     };
     let partial = "HTTP/1.1 200 X\nTransfer-Encoding: chunked\n\n4\npart\n";
-    let (mut silent, mut hanging, mut dying) = (start("")?, start(partial)?, start(partial)?);
+    let mut silent = start("")?;
+    let mut hanging = start(partial)?;
+    let mut dying = start(partial)?;
     assert_has(&rig.get("other.localhost/", "")?, &["1.1 200"]);
     read_message(&mut hanging.0)?;
     read_message(&mut dying.0)?;

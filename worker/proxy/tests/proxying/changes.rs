@@ -13,10 +13,8 @@ use std::io::read_to_string;
 #[test]
 fn a_draining_task_finishes_its_request_while_the_next_one_waits() -> Result<()> {
     let mut rig = Rig::new(&["localhost:PORT"])?;
-    let (mut first, mut old) = (
-        rig.send("POST /manual HTTP/1.1\nHost: localhost\n\n")?,
-        rig.next_manual()?,
-    );
+    let mut first = rig.send("POST /manual HTTP/1.1\nHost: localhost\n\n")?;
+    let mut old = rig.next_manual()?;
     rig.service.tasks[0].draining = true;
     rig.service.tasks.push(task(2, 1));
     rig.apply()?;
@@ -41,14 +39,10 @@ fn a_draining_task_finishes_its_request_while_the_next_one_waits() -> Result<()>
 #[test]
 fn a_retiring_proxy_keeps_its_connections_and_tunnels() -> Result<()> {
     let mut rig = Rig::new(&["localhost:PORT"])?;
-    let (request, upgrade) = (
-        "POST / HTTP/1.1\nHost: localhost\n\n",
-        "Connection: keep-alive, Upgrade\nUpgrade: websocket\n\n",
-    );
-    let (mut client, mut task) = (
-        rig.send(&format!("GET /manual HTTP/1.1\nHost: localhost\n{upgrade}"))?,
-        rig.next_manual()?,
-    );
+    let request = "POST / HTTP/1.1\nHost: localhost\n\n";
+    let upgrade = "Connection: keep-alive, Upgrade\nUpgrade: websocket\n\n";
+    let mut client = rig.send(&format!("GET /manual HTTP/1.1\nHost: localhost\n{upgrade}"))?;
+    let mut task = rig.next_manual()?;
     write(&mut task, &format!("HTTP/1.1 101 X\n{upgrade}early\n\n"))?;
     assert_has(&read_message(&mut client)?, &["1.1 101", "Upgrade: websocket"]);
     let mut idle = rig.send(request)?;
@@ -104,7 +98,8 @@ fn a_sticky_client_follows_its_slot_and_new_clients_follow_the_weight() -> Resul
 
 #[test]
 fn a_request_waits_longer_for_a_stopping_task_than_for_a_closed_port() -> Result<()> {
-    let (mut stopping, mut closed) = (Rig::new(&["localhost:PORT"])?, Rig::new(&["localhost:PORT"])?);
+    let mut stopping = Rig::new(&["localhost:PORT"])?;
+    let mut closed = Rig::new(&["localhost:PORT"])?;
     (stopping.service.tasks[0].draining, closed.service.tasks) = (true, vec![task(2, 1)]);
     stopping.apply()?;
     let mut waiting = stopping.send("GET / HTTP/1.1\nHost: localhost\n\n")?;
@@ -149,10 +144,8 @@ fn an_old_task_keeps_its_port_and_its_event_stream_ends_with_a_drain() -> Result
         old_protocol: RouteProtocol::Http1,
     }];
     rig.apply()?;
-    let (mut client, mut old) = (
-        rig.send("GET /manual HTTP/1.1\nHost: localhost\n\n")?,
-        rig.next_manual()?,
-    );
+    let mut client = rig.send("GET /manual HTTP/1.1\nHost: localhost\n\n")?;
+    let mut old = rig.next_manual()?;
     write(
         &mut old,
         "HTTP/1.1 200 X\nContent-Type: text/event-stream\nSpace : before\n\ndata: 1\n",
@@ -186,10 +179,8 @@ fn a_canary_is_judged_by_its_complete_response() -> Result<()> {
         (Some("Content-Length: 9\n\nhalf"), (3, 2)),
         (None, (4, 3)),
     ] {
-        let (_client, mut canary) = (
-            rig.send("POST /manual HTTP/1.1\nHost: localhost\nTE: trailers\n\n")?,
-            rig.next_manual()?,
-        );
+        let _client = rig.send("POST /manual HTTP/1.1\nHost: localhost\nTE: trailers\n\n")?;
+        let mut canary = rig.next_manual()?;
         if let Some(rest) = rest {
             write(&mut canary, &format!("HTTP/1.1 200 X\nConnection: close\n{rest}"))?;
             drop(canary);

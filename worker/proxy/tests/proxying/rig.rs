@@ -34,7 +34,8 @@ impl Rig {
     /// Starts a proxy and task 1. `PORT` in a route stands for the tasks' port.
     pub(crate) fn new(routes: &[&str]) -> Result<Self> {
         let bind = || TcpListener::bind("127.0.0.1:0");
-        let (dir, first) = (tempfile::tempdir()?, bind()?);
+        let dir = tempfile::tempdir()?;
+        let first = bind()?;
         let port = first.local_addr()?.port();
         let routes = routes
             .iter()
@@ -175,7 +176,8 @@ pub(crate) fn write(stream: &mut TcpStream, text: &str) -> io::Result<()> {
 
 /// Reads headers and as much as their `Content-Length` states. Carriage returns are removed.
 pub(crate) fn read_message(stream: &mut TcpStream) -> Result<String> {
-    let (mut reader, mut text) = (BufReader::with_capacity(1, stream), String::new());
+    let mut reader = BufReader::with_capacity(1, stream);
+    let mut text = String::new();
     while !text.ends_with("\r\n\r\n") {
         ensure!(reader.read_line(&mut text)? > 0, "closed after {text:?}");
     }
@@ -206,10 +208,8 @@ fn echo(mut stream: TcpStream, manual: &mpsc::Sender<TcpStream>) -> Result<()> {
         if request.contains("/manual") {
             return Ok(manual.send(stream)?);
         }
-        let (status, task) = (
-            header(&request, "Status").unwrap_or("200"),
-            stream.local_addr()?.ip(),
-        );
+        let status = header(&request, "Status").unwrap_or("200");
+        let task = stream.local_addr()?.ip();
         let head = format!(
             "HTTP/1.1 {status} X\r\nTask: {task}\r\nContent-Length: {}\r\n\r\n",
             request.len()

@@ -122,10 +122,8 @@ fn only_the_authentication_service_can_name_the_user() -> Result<()> {
         &mut rig.next_manual()?,
         "HTTP/1.1 204 X\nRemote-User: ann\nSet-Cookie: s=1\nConnection: close\n\n",
     )?;
-    let (allowed, denied) = (
-        read_message(&mut client)?,
-        rig.get("echo.localhost/a?b", &format!("Status: 302\n{forged}"))?,
-    );
+    let allowed = read_message(&mut client)?;
+    let denied = rig.get("echo.localhost/a?b", &format!("Status: 302\n{forged}"))?;
     assert_has(&allowed, &["Remote-User: ann\n", "\nbody"]);
     assert_has(
         &denied,

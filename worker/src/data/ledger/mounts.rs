@@ -69,7 +69,8 @@ fn disk_mount_point(line: &str) -> Option<String> {
     let (mount, file_system) = line.split_once(" - ")?;
     let (kind, source) = file_system.split_once(' ')?;
     let mut fields = mount.split(' ').skip(4);
-    let (point, options) = (fields.next()?, fields.next()?);
+    let point = fields.next()?;
+    let options = fields.next()?;
     let is_disk = source.starts_with("/dev/") || DEVICELESS_DISKS.contains(&kind);
     (is_disk && options.starts_with("rw")).then(|| point.replace("\\040", " "))
 }

@@ -66,7 +66,8 @@ impl Ledger {
     pub(super) fn verify_files(&self, at: &Location, expected: Option<&DataId>) -> Result<(), LedgerError> {
         let entry = self.entries.get(&at.name)?;
         if let Some(point) = entry.as_ref().and_then(|entry| self.unmounted(at, entry)) {
-            let (name, point) = (at.name.clone(), point.clone());
+            let name = at.name.clone();
+            let point = point.clone();
             return Err(LedgerError::Unmounted { name, point });
         }
         let other = expected.filter(|id| entry.as_ref().is_none_or(|entry| entry.record.id != **id));
@@ -289,7 +290,8 @@ impl Ledger {
 
     fn holds(&self, at: &Location, entry: &Entry) -> bool {
         let dir = self.dir(at);
-        let (name, id) = (&at.name, &entry.record.id);
+        let name = &at.name;
+        let id = &entry.record.id;
         // Once a task has waited for the volume, a copy may be unfinished.
         let is_copy =
             || at.host_folder().is_none() && !entry.record.missing && is_unmarked_copy(&dir, name, id);

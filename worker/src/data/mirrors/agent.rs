@@ -67,11 +67,9 @@ pub(super) async fn run(context: Arc<MirrorContext>, site: Site) {
         key: String::new(),
         fault: String::new(),
     };
-    let (current, known, images) = (
-        agent.current.subscribe(),
-        agent.known.subscribe(),
-        agent.images.subscribe(),
-    );
+    let current = agent.current.subscribe();
+    let known = agent.known.subscribe();
+    let images = agent.images.subscribe();
     tokio::select! {
         () = Box::pin(agent.follow()) => {}
         () = Box::pin(serving::run(&context, &site, current, &state)) => {}
@@ -201,7 +199,8 @@ impl Agent {
         if !self.response.is_confirmed {
             return None;
         }
-        let (mirror, node) = (self.record.clone()?, self.context.node.clone());
+        let mirror = self.record.clone()?;
+        let node = self.context.node.clone();
         let added = mirror.copy_on(&node)?.added;
         let is_same = self.known.borrow().as_ref().is_none_or(|it| {
             it.mirror.id == mirror.id && it.mirror.copy_on(&it.node).is_some_and(|it| it.added == added)
@@ -309,7 +308,8 @@ impl Agent {
 
     /// Reports, and reads the record. Returns whether the store has accepted the proposal.
     async fn sync(&mut self, proposal: Option<Proposal>) -> bool {
-        let (known, version) = (self.known.borrow().clone(), self.version());
+        let known = self.known.borrow().clone();
+        let version = self.version();
         let request = v1::SyncMirrorRequest {
             name: self.site.name.clone(),
             known_as: known.as_ref().map(|it| it.node.to_string()).unwrap_or_default(),
@@ -351,12 +351,12 @@ impl Agent {
 
     /// Keeps the stored values that a restarted daemon does not know yet.
     fn report(&self) -> Option<CopyReport> {
-        let (record, serving) = (self.record.as_ref()?, self.serving.borrow());
-        let (resource, old) = (
-            self.site.resource(record),
-            &record.copy_on(&self.context.node)?.report,
-        );
-        let (status, is_primary) = (resource.status().ok()?, record.primary.node == self.context.node);
+        let record = self.record.as_ref()?;
+        let serving = self.serving.borrow();
+        let resource = self.site.resource(record);
+        let old = &record.copy_on(&self.context.node)?.report;
+        let status = resource.status().ok()?;
+        let is_primary = record.primary.node == self.context.node;
         let state = match status.map(|it| it.device.disk) {
             Some(Disk::UpToDate) => CopyState::Current,
             Some(Disk::Consistent | Disk::Outdated) => CopyState::Intact,

@@ -26,7 +26,8 @@ const PLAIN: &str = "plain";
 
 impl Volume<'_> {
     pub(super) async fn fill(&self, mirror: &Mirror) -> io::Result<()> {
-        let (root, name) = (self.resource.mount_point(), &self.site.name);
+        let root = self.resource.mount_point();
+        let name = &self.site.name;
         if !self.resource.is_mounted() {
             if mirror.phase == MirrorPhase::Preparing {
                 self.resource.format().await?;
@@ -77,10 +78,8 @@ impl Volume<'_> {
     }
 
     pub(super) async fn install(&self, mirror: &Mirror) -> io::Result<()> {
-        let (plain, dir) = (
-            self.site.dir.join(PLAIN),
-            self.site.runtime.config().volumes_dir.join(&self.site.name),
-        );
+        let plain = self.site.dir.join(PLAIN);
+        let dir = self.site.runtime.config().volumes_dir.join(&self.site.name);
         if fs::try_exists(&plain).await? {
             let labels =
                 serde_json::from_slice(&fs::read(self.site.dir.join(LABELS)).await?).unwrap_or_default();
@@ -136,7 +135,8 @@ impl Volume<'_> {
     }
 
     async fn copy(&self, from: PathBuf, to: &Path) -> io::Result<()> {
-        let (staged, program) = (to.with_file_name(STAGED), &self.context.data_program);
+        let staged = to.with_file_name(STAGED);
+        let program = &self.context.data_program;
         site::remove_tree(&staged).await?;
         if !self.mirror()?.holds_tasks() {
             site::remove_tree(to).await?;

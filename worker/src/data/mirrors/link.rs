@@ -53,7 +53,8 @@ pub(super) async fn call(
 pub(super) async fn configure(site: &Site, known: &Known, peer: &str) -> io::Result<String> {
     // The agents share one key.
     static KEY: Mutex<()> = Mutex::new(());
-    let (mirror, path) = (&known.mirror, site.dir.with_file_name(".key"));
+    let mirror = &known.mirror;
+    let path = site.dir.with_file_name(".key");
     let own = (
         mirror.number,
         mirror.copy_on(&known.node).is_some_and(|it| it.side),

@@ -97,10 +97,8 @@ impl Volume<'_> {
     }
 
     fn duty(&self) -> Option<Duty> {
-        let (known, status) = (
-            self.record.borrow().clone()?,
-            self.resource.status().ok().flatten(),
-        );
+        let known = self.record.borrow().clone()?;
+        let status = self.resource.status().ok().flatten();
         let is_active = status.is_some_and(|it| {
             it.device.is_primary && [it.device.disk, it.device.peer].contains(&Disk::UpToDate)
         }) && !self.resource.is_read_only();
@@ -199,7 +197,8 @@ impl Volume<'_> {
     }
 
     pub(super) async fn open(&self, mirror: &Mirror) -> io::Result<()> {
-        let (root, name) = (self.resource.mount_point(), &self.site.name);
+        let root = self.resource.mount_point();
+        let name = &self.site.name;
         if self.resource.is_mounted() && self.state.borrow().is_serving == Some(true) && self.site.is_linked()
         {
             return Ok(());
@@ -288,7 +287,8 @@ impl Volume<'_> {
     }
 
     async fn maintain(&self, mirror: &Mirror) -> io::Result<()> {
-        let (root, used) = (self.resource.mount_point(), self.resource.used_percent().await?);
+        let root = self.resource.mount_point();
+        let used = self.resource.used_percent().await?;
         self.state.send_modify(|it| it.used_percent = Some(used));
         if self.resource.is_deleted() {
             return Err(Error::other(

@@ -156,7 +156,8 @@ impl Site {
 
     /// Creates the volume without its `_data`, and returns that path. A plain volume with files is renamed first.
     pub(super) async fn vacate(&self, spec: VolumeSpec, is_converted: bool) -> io::Result<PathBuf> {
-        let (volumes, name) = (self.runtime.volumes(), &self.name);
+        let volumes = self.runtime.volumes();
+        let name = &self.name;
         self.unlink().await?;
         if !entries(self.runtime.config().volumes_dir.join(name).join("_data"))
             .await

@@ -149,7 +149,8 @@ async fn port_is_released_for_a_manager_and_may_be_taken() {
 
 #[test]
 fn grants_expire() {
-    let (grants, start) = (Grants::default(), Instant::now());
+    let grants = Grants::default();
+    let start = Instant::now();
     grants.insert(node(1), image(1), start);
     assert!(grants.allows(&node(1), &image(1), start + GRANT_LIFETIME / 2));
     assert_eq!(grants.last_expiry(start), Some(start + GRANT_LIFETIME));

@@ -119,7 +119,8 @@ impl NodeData {
     }
 
     async fn export(&self, source: &DataSource, sender: &ExportSender) -> JobResult<()> {
-        let (dir, users) = (source.existing_dir()?, self.users(from_ref(source)).await?);
+        let dir = source.existing_dir()?;
+        let users = self.users(from_ref(source)).await?;
         let output = ChunkWriter {
             sender: sender.clone(),
             runtime: Handle::current(),
@@ -178,10 +179,8 @@ impl NodeData {
         let mut destination = source.destination(replaces);
         destination.spec.mark_imported();
         let staging = volumes.stage(operation, vec![destination]).await?;
-        let (copy, previous) = (
-            staging.paths.first().cloned().unwrap_or_default(),
-            source.dir.clone(),
-        );
+        let copy = staging.paths.first().cloned().unwrap_or_default();
+        let previous = source.dir.clone();
         let unpacked = spawn_blocking(move || DataPlace::unpack(archive, &copy, previous.as_deref())).await?;
         unpacked.map_err(|error| {
             JobFailure(format!(

@@ -79,7 +79,8 @@ mod tests {
     fn newer_leader_ends_and_rejects_older_jobs() {
         let jobs = DataJobs::default();
         let admit = |epoch, index| jobs.admit(Some(Position { epoch, index }));
-        let (old, unled) = (admit(1, 7).unwrap(), jobs.admit(None).unwrap());
+        let old = admit(1, 7).unwrap();
+        let unled = jobs.admit(None).unwrap();
         assert!(!admit(1, 7).unwrap().is_cancelled());
         let new = admit(2, 1).unwrap();
         assert!(old.is_cancelled() && !new.is_cancelled() && !unled.is_cancelled());

@@ -79,7 +79,8 @@ impl DataJob {
 
     /// Fails if any of the job's data is missing, or is not the recorded data.
     pub(super) async fn verify(&self) -> JobResult<()> {
-        let (ledger, ids) = (DataLedger::new(&self.runtime), self.identities()?);
+        let ledger = DataLedger::new(&self.runtime);
+        let ids = self.identities()?;
         for volume in &self.volumes {
             ledger.verify(&volume.name, ids.get(&volume.name)).await?;
         }
@@ -182,7 +183,8 @@ impl NodeData {
             }
             found => found?,
         };
-        let (dir, own) = (self.runtime.config().volumes_dir.clone(), name.to_owned());
+        let dir = self.runtime.config().volumes_dir.clone();
+        let own = name.to_owned();
         if tokio::task::spawn_blocking(move || crate::data::mirrors::is_unmounted(&dir, &own)).await? {
             return Err(crate::data::ledger::LedgerError::Closed {
                 name: name.to_owned(),

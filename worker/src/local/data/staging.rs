@@ -46,7 +46,8 @@ impl NodeData {
     ) -> JobResult<Vec<String>> {
         let volumes = self.runtime.volumes();
         let destinations = volumes.staged(operation).await?;
-        let (mut sources, mut nested) = (Vec::new(), BTreeMap::new());
+        let mut sources = Vec::new();
+        let mut nested = BTreeMap::new();
         for destination in &destinations {
             let name = &destination.name;
             let source = self.source(name).await?;
@@ -93,7 +94,8 @@ impl NodeData {
 
     /// Renames an outdated copy, and ends the node's records of it.
     pub(super) async fn set_aside(&self, source: &DataSource, is_moved: bool) -> JobResult<()> {
-        let (volumes, name) = (self.runtime.volumes(), &source.description.name);
+        let volumes = self.runtime.volumes();
+        let name = &source.description.name;
         let suffix = suffix(
             if is_moved { "moved" } else { "diverged" },
             jiff::Timestamp::now(),

@@ -60,7 +60,9 @@ impl DataJob {
 
     pub(super) async fn send(&self, requests: Streaming<v1::DataJobRequest>) -> JobResult<()> {
         self.verify().await?;
-        let (data, mut sources, mut values) = (self.data(), self.sources().await?, Vec::new());
+        let data = self.data();
+        let mut sources = self.sources().await?;
+        let mut values = Vec::new();
         for source in &mut sources {
             let name = &source.description.name;
             self.runtime
@@ -150,7 +152,8 @@ impl DataJob {
         description: &str,
         mut replaces: bool,
     ) -> JobResult<Destination> {
-        let (data, name) = (self.data(), &volume.name);
+        let data = self.data();
+        let name = &volume.name;
         let mut source = data.source(name).await?;
         let exists = source.dir.is_some();
         // A backup that restic made has no description. A copy under another name is a plain volume.
@@ -192,7 +195,8 @@ impl DataJob {
 
     /// Fails unless a folder that the node does not have yet can be created at `dir`.
     async fn check_vacant(&self, source: &DataSource, dir: &Path) -> JobResult<()> {
-        let (name, path) = (&source.description.name, dir.to_owned());
+        let name = &source.description.name;
+        let path = dir.to_owned();
         let problem = if tokio::task::spawn_blocking(move || PathProbe::new(&path))
             .await?
             .on_network
@@ -218,7 +222,8 @@ impl DataJob {
         requests: Streaming<v1::DataJobRequest>,
     ) -> JobResult<()> {
         let (mut process, socket) = self.worker.facts.data_program.start_transfer(job).await?;
-        let ((output, input), quiesced) = (socket.into_split(), Notify::new());
+        let (output, input) = socket.into_split();
+        let quiesced = Notify::new();
         let work = async {
             // Send all output before the result, since the other side needs it to finish.
             let running = async {

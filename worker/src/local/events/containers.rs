@@ -163,7 +163,8 @@ impl State {
         };
         let is_stop = std::mem::take(&mut tracked.is_stopping);
         let seconds = clock::to_wall(exit.at).0.saturating_sub(started.0).max(0) / 1_000_000_000;
-        let (code, seconds) = (exit.code.to_string(), seconds.to_string());
+        let code = exit.code.to_string();
+        let seconds = seconds.to_string();
         let details = attributes(&[("exitCode", &code), ("execDuration", &seconds)]);
         if is_stop {
             self.record_container(reference, "stop", Attributes::new());
@@ -206,7 +207,8 @@ impl State {
 
     /// Applies a manager's report about a standalone container.
     pub(super) fn apply_change(&mut self, change: v1::StandaloneChange, image_labels: Labels) {
-        let (kind, id) = (change.kind(), change.id.as_str());
+        let kind = change.kind();
+        let id = change.id.as_str();
         if kind == Kind::Removed {
             return self.mark_removed(id);
         }

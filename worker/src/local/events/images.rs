@@ -20,7 +20,8 @@ impl NodeEvents {
         action: &'static str,
         progress: impl Stream<Item = ProgressMessage> + Send + 'static,
     ) -> BoxStream<'static, ProgressMessage> {
-        let (events, mut last_id) = (self.clone(), None);
+        let events = self.clone();
+        let mut last_id = None;
         let observed = progress.then(move |message| {
             let done = match message.as_ref().map(|message| &message.progress) {
                 Ok(Some(Progress::Done(done))) => Some(done.clone()),

@@ -121,7 +121,8 @@ impl Journal {
         let end = hold.map_or(self.end(), |hold| hold.number);
         let from = from.clamp(self.first, self.end());
         let skipped = usize::try_from(from - self.first).unwrap_or_default();
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         for (number, event) in (from..end).zip(self.events.range(skipped..)) {
             events.push((number, event.clone()));
             bytes += size(event);

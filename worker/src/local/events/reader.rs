@@ -31,7 +31,8 @@ impl NodeEvents {
     /// Returns the events that `request` selects. Every event that is recorded after this call is included.
     pub(crate) fn read(&self, request: v1::NodeEventsRequest) -> EventStream {
         let state = self.state();
-        let (journal, end) = (state.journal.created_at, state.journal.end());
+        let journal = state.journal.created_at;
+        let end = state.journal.end();
         drop(state);
         let (next, since) = match request.resume {
             Some(cursor) if cursor.journal == journal => (cursor.next, request.since),

@@ -67,7 +67,8 @@ async fn slow_reader_skips_dropped_events() {
 async fn holds_events_until_their_status_is_stored() {
     let events = NodeEvents::default();
     let mut stream = events.read(v1::NodeEventsRequest::default());
-    let (task, now) = (assigned(1).id, Instant::now());
+    let task = assigned(1).id;
+    let now = Instant::now();
     for (action, has_ended) in [("start", false), ("die", true)] {
         let status = AwaitedStatus {
             task: task.clone(),
@@ -96,7 +97,8 @@ async fn holds_events_until_their_status_is_stored() {
 async fn container_is_created_once_and_destroyed_once_after_its_exit() {
     let events = NodeEvents::default();
     let mut stream = events.read(v1::NodeEventsRequest::default());
-    let (id, run) = ("a".repeat(64), assigned(1).container(0).unwrap());
+    let id = "a".repeat(64);
+    let run = assigned(1).container(0).unwrap();
     change(&events, Kind::Exists, "old", "old");
     change(&events, Kind::Created, &id, "web");
     change(&events, Kind::Exists, &id, "web");

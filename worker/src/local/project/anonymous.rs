@@ -46,7 +46,8 @@ pub(super) async fn written_files(
 
 /// Returns a file with contents that was modified after `start`. Files that were copied from the image keep their times.
 fn modified_since(root: &Path, start: SystemTime) -> Option<PathBuf> {
-    let (mut pending, mut budget) = (VecDeque::from([PathBuf::new()]), MAX_ENTRIES);
+    let mut pending = VecDeque::from([PathBuf::new()]);
+    let mut budget = MAX_ENTRIES;
     while let Some(dir) = pending.pop_front() {
         // The container may remove any entry meanwhile.
         for entry in fs::read_dir(root.join(&dir)).into_iter().flatten().flatten() {
@@ -74,10 +75,8 @@ mod tests {
 
     #[test]
     fn only_files_that_were_written_after_the_start_count() {
-        let (dir, start) = (
-            tempfile::tempdir().unwrap(),
-            SystemTime::UNIX_EPOCH + Duration::from_secs(60),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let start = SystemTime::UNIX_EPOCH + Duration::from_secs(60);
         let path = |name: &str| dir.path().join(name);
         fs::create_dir(path("base")).unwrap();
         fs::write(path("lock"), "").unwrap();

@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn a_lasting_fault_gives_one_entry_a_minute_and_one_at_its_end() {
-        let (mut failures, service) = (FailedRequests::default(), assigned(1).service);
+        let mut failures = FailedRequests::default();
+        let service = assigned(1).service;
         let counts = |step: u32| {
             ResponseCounts::from([(service.clone(), (u64::from(step) * 10, u64::from(step.min(14))))])
         };

@@ -56,7 +56,8 @@ impl UsageHistory {
     /// Advances by one fine step, which has these samples.
     pub(super) fn record(&mut self, samples: &ServiceSamples) {
         self.step += 1;
-        let (step, coarse_step) = (self.step, self.step / STEPS_PER_COARSE);
+        let step = self.step;
+        let coarse_step = self.step / STEPS_PER_COARSE;
         self.services.retain(|_, history| {
             history.fine.expire(step, FINE.points);
             history.coarse.expire(coarse_step, COARSE.points);
@@ -190,7 +191,8 @@ mod tests {
 
     #[test]
     fn sums_the_requested_services_and_fills_gaps() {
-        let (mut history, ids) = (UsageHistory::new(7), services(3));
+        let mut history = UsageHistory::new(7);
+        let ids = services(3);
         record(&mut history, 1, &ids, 2.0);
         record(&mut history, 2, &[], 0.0);
         record(&mut history, 1, &ids[..1], 1.0);
@@ -199,7 +201,8 @@ mod tests {
 
     #[test]
     fn coarse_steps_have_averages_and_peaks() {
-        let (mut history, ids) = (UsageHistory::new(59), services(1));
+        let mut history = UsageHistory::new(59);
+        let ids = services(1);
         record(&mut history, 30, &ids, 4.0);
         record(&mut history, 30, &[], 0.0);
         record(&mut history, 2, &ids, 3.0);
@@ -210,7 +213,8 @@ mod tests {
 
     #[test]
     fn rings_are_bounded_and_expire() {
-        let (mut history, ids) = (UsageHistory::new(0), services(1));
+        let mut history = UsageHistory::new(0);
+        let ids = services(1);
         record(&mut history, 2 * DAY, &ids, 1.0);
         assert_eq!(cpus(&history, &ids, false), [1.0; 360]);
         assert_eq!(cpus(&history, &ids, true), [1.0; 288]);
@@ -222,7 +226,8 @@ mod tests {
 
     #[test]
     fn evicts_the_service_that_stopped_first() {
-        let (mut history, ids) = (UsageHistory::new(0), services(MAX_SERVICES + 1));
+        let mut history = UsageHistory::new(0);
+        let ids = services(MAX_SERVICES + 1);
         record(&mut history, 1, &ids[..2], 1.0);
         record(&mut history, 1, &ids[1..], 1.0);
         assert_eq!(history.services.len(), MAX_SERVICES);

@@ -116,7 +116,8 @@ async fn reaches(service: &RoutedService) -> bool {
 async fn prepare_move(worker: WorkerView, network: Arc<NetworkHub>, address: IpAddr) -> bool {
     network.set_moving(address, true).await;
     worker.proxy_metrics.close_connections().await;
-    let (start, mut busy_at) = (Instant::now(), Instant::now());
+    let start = Instant::now();
+    let mut busy_at = Instant::now();
     while start.elapsed() < MAX_HOLD {
         if worker.proxy_metrics.status(false).await.open_requests > 0 {
             busy_at = Instant::now();

@@ -169,7 +169,8 @@ async fn stuck_network_times_out_but_gets_every_change() {
     let hub = hub(&fake, &sketch.tables()).await;
     fake.seen().stuck = true;
     let began = std::time::Instant::now();
-    let (first, second) = ([task(1)], [task(2)]);
+    let first = [task(1)];
+    let second = [task(2)];
     let later = async {
         // Wait until the overlay has received the first change.
         while fake.seen().tables.len() < 2 {
@@ -194,7 +195,8 @@ async fn stuck_network_times_out_but_gets_every_change() {
 async fn retry_of_a_slow_attach_waits_for_the_first_call() {
     let fake = Arc::new(FakeOverlay::default());
     let hub = hub(&fake, &NetworkTables::default()).await;
-    let (assigned, container) = (linked(1), container_of(&task(1), 0).unwrap());
+    let assigned = linked(1);
+    let container = container_of(&task(1), 0).unwrap();
     let attach = || hub.attach(&assigned, &container, PathBuf::from("/proc/7/ns/net"));
     fake.seen().stuck = true;
     assert!(matches!(attach().await, Err(AttachFailure::NotReady(_))));

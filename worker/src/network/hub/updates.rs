@@ -75,16 +75,15 @@ impl Journal {
 impl NetworkHub {
     /// Returns the cluster state version of the tables that are both in the kernel and on disk.
     pub(crate) fn applied_position(&self) -> Position {
-        let (in_kernel, stored) = (
-            self.overlay.status().borrow().revision,
-            locked(&self.journal).stored,
-        );
+        let in_kernel = self.overlay.status().borrow().revision;
+        let stored = locked(&self.journal).stored;
         self.state().position(in_kernel).min(stored)
     }
 
     /// Returns a queue of diffs to preview, so that the session's thread need not translate them.
     pub(crate) fn previews(self: &Arc<Self>) -> mpsc::Sender<TablesUpdate> {
-        let ((sender, mut queue), hub) = (mpsc::channel(MAX_PREVIEWS), Arc::downgrade(self));
+        let (sender, mut queue) = mpsc::channel(MAX_PREVIEWS);
+        let hub = Arc::downgrade(self);
         tokio::spawn(async move {
             while let Some((update, hub)) = queue.recv().await.zip(hub.upgrade()) {
                 hub.preview(update);
@@ -167,7 +166,8 @@ impl NetworkHub {
             routed_ports,
         });
         locked(&self.departures).extend(leaving.into_keys().zip(departures));
-        let (overlay, applied) = (Arc::clone(&self.overlay), self.applied.clone());
+        let overlay = Arc::clone(&self.overlay);
+        let applied = self.applied.clone();
         tokio::spawn(async move {
             wait_until_applied(applied, change, &*overlay).await;
             // The overlay has its own timeout of one second. This one guards against an unresponsive overlay.

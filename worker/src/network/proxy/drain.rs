@@ -28,8 +28,10 @@ pub(crate) async fn wait_for_requests(
     ports: &BTreeSet<u16>,
     grace: Option<Duration>,
 ) {
-    let (start, limit) = (Instant::now(), grace.unwrap_or_default().max(MAX_DRAIN));
-    let (mut lost, mut next_search) = (BTreeSet::new(), start);
+    let start = Instant::now();
+    let limit = grace.unwrap_or_default().max(MAX_DRAIN);
+    let mut lost = BTreeSet::new();
+    let mut next_search = start;
     sleep(PROXY_LAG).await;
     while start.elapsed() < limit {
         // Reopen the namespace each time, because that fails once the container has exited.

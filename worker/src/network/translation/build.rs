@@ -182,7 +182,8 @@ impl Layout {
     ///
     /// Without a VIP, replicas use these names to discover each other, so they keep their meaning.
     pub(super) fn own_records(&self, task: NamedTask<'_>) -> Records {
-        let (mut records, mut known) = (Records::default(), BTreeSet::new());
+        let mut records = Records::default();
+        let mut known = BTreeSet::new();
         let attached = task.names.attachments.iter();
         for network in attached.filter_map(|it| self.networks.iter().find(|network| network.id == it.network))
         {

@@ -330,7 +330,8 @@ fn older_task_keeps_its_target_port() {
         mode,
         host_ip: None,
     };
-    let (ingress, host) = (PortMode::Ingress, PortMode::Host);
+    let ingress = PortMode::Ingress;
+    let host = PortMode::Host;
     let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET, INGRESS], &[]);
     sketch.port(1, 81, 8080, ingress, None);

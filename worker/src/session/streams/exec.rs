@@ -41,7 +41,8 @@ impl TaskStreams {
                 .await;
         };
         let options = request.options.unwrap_or_default();
-        let (detach, outlives_client) = (options.detach, options.outlives_client);
+        let detach = options.detach;
+        let outlives_client = options.outlives_client;
         let events = self.board.events();
         let command = events.exec_starting(&posted.container, &options.id, &options.command);
         let spec = spec(options);
@@ -61,7 +62,8 @@ impl TaskStreams {
             send_exit(&stream.up, 0, "").await?;
             // Hold the session until the command exits, since dropping it would kill the command. Until then
             // the stream counts towards `MAX_STREAMS`.
-            let (_stdin, _control) = (session.stdin, session.control);
+            let _stdin = session.stdin;
+            let _control = session.control;
             command.exited(discard_output(session.output, session.exit).await);
             return Ok(());
         }

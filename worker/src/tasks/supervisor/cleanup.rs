@@ -18,7 +18,8 @@ impl<R: TaskRuntime> Supervisor<R> {
     /// Forgets tasks that are gone: removes their reports and starts their logs' retention period. The writes
     /// are concurrent, so that they share a sync.
     pub(super) async fn retire(&mut self, ids: &[TaskId]) {
-        let (shared, now) = (&self.shared, clock::wall());
+        let shared = &self.shared;
+        let now = clock::wall();
         let writes = ids.iter().map(|id| async move {
             let containers = match shared.board.get(id) {
                 Some(posted) => (0..=posted.report.attempt)

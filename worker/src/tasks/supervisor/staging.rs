@@ -49,7 +49,8 @@ mod tests {
             removed: vec![assigned(2).id, assigned(200).id],
             tables: TablesDiff::default(),
         };
-        let (mut set, mut direct) = (AssignmentSet::default(), AssignmentSet::default());
+        let mut set = AssignmentSet::default();
+        let mut direct = AssignmentSet::default();
         for (update, copied) in [(full(1, 0..100), 0), (diff, 2), (full(3, 50..60), 100)] {
             let mut staged = affected_by(&set, &update);
             assert_eq!(staged.tasks.len(), copied);

@@ -475,7 +475,8 @@ async fn reboot_fails_running_tasks_and_keeps_finished_ones() {
 async fn booted_without_a_manager_a_task_waits_for_its_dependency() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
-    let (mut db, mut app) = (assigned(1), assigned(2));
+    let mut db = assigned(1);
+    let mut app = assigned(2);
     db.service_name = "db".to_owned();
     db.spec.restart.delay = Some(Duration::from_millis(100));
     app.depends_on.insert("db".to_owned());
@@ -491,7 +492,8 @@ async fn booted_without_a_manager_a_task_waits_for_its_dependency() {
     rig.until_state(2, TaskState::Failed).await;
     rig.link.send(Connectivity::CutOff).unwrap();
     rig.until_state(2, TaskState::Running).await;
-    let (db, app) = (rig.board.get(&task(1)).unwrap(), rig.board.get(&task(2)).unwrap());
+    let db = rig.board.get(&task(1)).unwrap();
+    let app = rig.board.get(&task(2)).unwrap();
     assert_eq!(db.report.state, TaskState::Running);
     assert!(Some(db.wall) <= app.report.created);
 }

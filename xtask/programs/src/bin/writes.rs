@@ -80,7 +80,8 @@ async fn connect_socket(path: String) -> Outcome<Channel> {
 
 /// Writes sequentially until `time` has elapsed. Returns the number of writes.
 async fn write(mut client: Client, name: String, time: Duration) -> Outcome<u32> {
-    let (start, text) = (Instant::now(), "x".repeat(BYTES));
+    let start = Instant::now();
+    let text = "x".repeat(BYTES);
     let mut count = 0;
     while start.elapsed() < time {
         client.write_one(format!("{name}-{count}"), &text).await?;

@@ -25,12 +25,14 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
 }
 
 fn scaling(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let (manager, net) = (&cluster.hosts[0], &cluster.lan.net);
+    let manager = &cluster.hosts[0];
+    let net = &cluster.lan.net;
     manager.shoal(&["network", "create", "--driver", "overlay", "front"])?;
     let flags = "--network front --route web.localhost:80 --autoscale-min 0 --autoscale-max 3 --autoscale-requests 2 --autoscale-down-after 1s";
     let server = "mkdir -p /www/cgi-bin; cd /www; echo >index.html; printf '#!/bin/sh\\nsleep 60' >cgi-bin/slow; chmod +x cgi-bin/slow; exec httpd -f";
     manager.create("web", &Vec::from_iter(flags.split(' ')), &["sh", "-c", server])?;
-    let (mut wakes, mut steps) = (Vec::new(), Vec::new());
+    let mut wakes = Vec::new();
+    let mut steps = Vec::new();
     for _ in 0..SCALING_ROUNDS {
         until("the service to be scaled to zero", WAIT_TIMEOUT, || {
             ensure!(manager.tasks("web")?.is_empty());
@@ -39,7 +41,8 @@ fn scaling(cluster: &Cluster, report: &mut Report) -> Result<()> {
         let start = Instant::now();
         request(net, 12, "web.localhost")?;
         wakes.push(start.elapsed().as_secs_f64() * 1000.0);
-        let (start, mut open) = (Instant::now(), Vec::new());
+        let start = Instant::now();
+        let mut open = Vec::new();
         for _ in 0..6 {
             let mut stream = net.connect("198.51.100.12:80")?;
             stream.write_all(b"GET /cgi-bin/slow HTTP/1.1\r\nHost: web.localhost\r\n\r\n")?;

@@ -21,7 +21,8 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let replicas = format!("--replicas={TASKS}");
     let flags = ["--network", "crowd", "--constraint=node.hostname==two", &replicas];
     cluster.create_sleepers("crowd", TASKS, &flags)?;
-    let (mut samples, mut all) = (Vec::new(), 0);
+    let mut samples = Vec::new();
+    let mut all = 0;
     for _ in 0..ROUNDS {
         let flows = [Datagrams::start(&from, &to)?, Datagrams::start(&to, &from)?];
         for count in [TASKS + CHANGED, TASKS] {

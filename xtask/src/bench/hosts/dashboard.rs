@@ -182,13 +182,15 @@ fn top(manager: &Host, dist: &Path, overview: &str, report: &mut Report) -> Resu
     manager.create("first", &["--replicas", "0"], &[])?;
     let mut terminal = InteractiveShell::new(manager, "/", &[])?;
     terminal.line("stty rows 50 cols 160")?;
-    let (mut loads, mut changes) = (Vec::new(), Vec::new());
+    let mut loads = Vec::new();
+    let mut changes = Vec::new();
     for letter in ('c'..).take(ROUNDS) {
         let start = Instant::now();
         terminal.send_line(&format!("{} top", dist.join("shoal").display()))?;
         loads.push(time_until_shown(&terminal, "fleet:1", start)?);
         // `top` writes only the cells that change, so every character must differ from the previous name.
-        let (image, start) = (letter.to_string().repeat(8), Instant::now());
+        let image = letter.to_string().repeat(8);
+        let start = Instant::now();
         manager.shoal(&[
             "service",
             "update",

@@ -14,7 +14,8 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let nodes = size("SHOAL_BENCH_DISTRIBUTION_NODES", 20)?;
     let megabytes = size("SHOAL_BENCH_DISTRIBUTION_MB", 300)?;
     let cluster = LargeCluster::new(dist, nodes)?;
-    let (manager, origin) = (&cluster.hosts[0], &cluster.hosts[nodes - 1]);
+    let manager = &cluster.hosts[0];
+    let origin = &cluster.hosts[nodes - 1];
     let image_bytes = origin.import_random(IMAGE, u64::try_from(megabytes)? * 1_000_000)?;
     manager.shoal(&["image", "tag", "--node", origin.name(), IMAGE, IMAGE])?;
     let sent = || {
@@ -24,7 +25,8 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
             .map(Host::bytes_sent)
             .collect::<Result<Vec<_>>>()
     };
-    let (before, start) = (sent()?, Instant::now());
+    let before = sent()?;
+    let start = Instant::now();
     let create = format!(
         "service create -d --name all --mode global --network none --stop-signal KILL {IMAGE} sleep 1000000"
     );

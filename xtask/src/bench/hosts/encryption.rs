@@ -65,7 +65,8 @@ fn describe_reference(host: &Host) -> Result<String> {
 }
 
 pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let (one, two) = (&cluster.hosts[0], &cluster.hosts[1]);
+    let one = &cluster.hosts[0];
+    let two = &cluster.hosts[1];
     one.shoal(&["network", "create", "sealed"])?;
     let (from, to, address) = start_pair(cluster, "sealed")?;
     let ours = TcpPath::new(&from, &to, &address)?;
@@ -75,9 +76,12 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let node = one.inspect("node", "self")?;
     let implementation = text(&node["Description"]["Encryption"], "WireGuard");
     for streams in STREAMS {
-        let (mut samples, mut rates, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let mut samples = Vec::new();
+        let mut rates = Vec::new();
+        let mut others = Vec::new();
         for _ in 0..ROUNDS {
-            let (rate, other) = (ours.rate(streams)?, theirs.rate(streams)?);
+            let rate = ours.rate(streams)?;
+            let other = theirs.rate(streams)?;
             samples.push(rate / other);
             rates.push(rate);
             others.push(other);
@@ -113,7 +117,8 @@ impl Reference {
     fn start(one: &Host, two: &Host) -> Result<Self> {
         let keys = [one, two].map(new_key);
         let [own, other] = keys;
-        let (own, other) = (own?, other?);
+        let own = own?;
+        let other = other?;
         let start = |host: &Host, number: u8, peer: &str, at: u8| -> Result<Child> {
             let mut command = host.command(program());
             command.args(["-f", LINK]).stdin(Stdio::null());

@@ -108,7 +108,8 @@ impl Fleet {
     }
 
     fn schedule(&mut self, tasks: u32, report: &mut Report) -> Result<()> {
-        let (writer, start) = (self.start_writes()?, Instant::now());
+        let writer = self.start_writes()?;
+        let start = Instant::now();
         let create = format!(
             "service create --detach --no-resolve-image --name fleet --constraint node.role==worker \
              --replicas {tasks} fleet:1"
@@ -186,7 +187,8 @@ impl Fleet {
     }
 
     fn remove(&mut self, tasks: u32, report: &mut Report) -> Result<()> {
-        let (writer, start) = (self.start_writes()?, Instant::now());
+        let writer = self.start_writes()?;
+        let start = Instant::now();
         self.cluster.hosts[0].shoal(&["service", "rm", "fleet"])?;
         let time = self.wait_for("assigned", 0, start)?;
         add(

@@ -36,11 +36,13 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         count_matches("--tail=1")
     })?;
     let memory_before = pss_mb(manager.daemon_pid()?)?;
-    let (mut ratios, mut remark) = (Vec::new(), String::new());
+    let mut ratios = Vec::new();
+    let mut remark = String::new();
     for _ in 0..ROUNDS {
         let start = Instant::now();
         count_matches(&format!("--grep={PATTERN}"))?;
-        let (own, peer) = (millis(start.elapsed()), millis(time_grep(&cluster.hosts)?));
+        let own = millis(start.elapsed());
+        let peer = millis(time_grep(&cluster.hosts)?);
         ratios.push(own / peer);
         let memory = pss_mb(manager.daemon_pid()?)?;
         remark = format!(

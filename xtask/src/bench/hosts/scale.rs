@@ -131,7 +131,8 @@ fn run(cluster: &impl Orchestrator, image: &str, tasks: usize) -> Result<Samples
         })
     })?;
     let idle = idle_cpu(cluster)?;
-    let (mut one_more, mut logs) = (Vec::new(), Vec::new());
+    let mut one_more = Vec::new();
+    let mut logs = Vec::new();
     for count in tasks + 1..=tasks + ROUNDS {
         one_more.push(timed(cluster, "one more task", || {
             cluster.client(&["service", "scale", "-d", &format!("{NAME}={count}")])?;
@@ -197,7 +198,8 @@ fn idle_cpu(cluster: &impl Orchestrator) -> Result<Vec<f64>> {
                 .collect::<Result<Vec<_>>>()?,
         ))
     };
-    let ((start, before), (end, after)) = (sample_after(IDLE_DELAY)?, sample_after(IDLE_PERIOD)?);
+    let (start, before) = sample_after(IDLE_DELAY)?;
+    let (end, after) = sample_after(IDLE_PERIOD)?;
     let share = |(after, before): (&f64, &f64)| (after - before) * 100.0 / (end - start).as_secs_f64();
     Ok(after.iter().zip(&before).map(share).collect())
 }

@@ -59,7 +59,8 @@ fn figure(
     ours: impl Fn() -> Result<f64>,
     theirs: Option<impl Fn() -> Result<f64>>,
 ) -> Result<Figure<'_>> {
-    let (mut samples, mut peer) = (Vec::new(), Vec::new());
+    let mut samples = Vec::new();
+    let mut peer = Vec::new();
     for round in 0..ROUNDS {
         samples.push(ours()?);
         if let Some(theirs) = &theirs

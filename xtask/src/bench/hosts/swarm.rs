@@ -213,7 +213,8 @@ impl Swarm {
             let (process, address) = output.trim_end().split_once(' ').context("no address")?;
             anyhow::Ok((Netns::from_pid(process)?, address.to_owned()))
         };
-        let ((from, _), (to, address)) = (container(1)?, container(2)?);
+        let (from, _) = container(1)?;
+        let (to, address) = container(2)?;
         Ok((from, to, address))
     }
 

@@ -31,7 +31,8 @@ const CHUNK_BYTES: usize = 128 << 10;
 const STREAMS: [usize; 2] = [1, 4];
 
 pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Report) -> Result<()> {
-    let (one, two) = (&cluster.hosts[0], &cluster.hosts[1]);
+    let one = &cluster.hosts[0];
+    let two = &cluster.hosts[1];
     one.shoal(&["network", "create", "--opt", "encrypted=false", "bench"])?;
     let (client, target, address) = start_pair(cluster, "bench")?;
     let overlay = TcpPath::new(&client, &target, &address)?;
@@ -41,10 +42,13 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
     let theirs = theirs.map(|(from, to, address)| TcpPath::new(&from, &to, &address));
     let theirs = theirs.transpose()?;
     for streams in STREAMS {
-        let (mut samples, mut plain, mut peer) = (Vec::new(), Vec::new(), Vec::new());
+        let mut samples = Vec::new();
+        let mut plain = Vec::new();
+        let mut peer = Vec::new();
         let mut alone = Vec::new();
         for _ in 0..ROUNDS {
-            let (through, straight) = (overlay.rate(streams)?, bare.rate(streams)?);
+            let through = overlay.rate(streams)?;
+            let straight = bare.rate(streams)?;
             samples.push(through / straight);
             plain.push(straight);
             alone.push(tunnel.rate(streams)? / straight);
@@ -145,7 +149,8 @@ impl TcpPath {
 
 /// Reads to the end and replies with the number of bytes read.
 fn sink(mut stream: TcpStream) -> Result<()> {
-    let (mut buffer, mut count) = (vec![0; CHUNK_BYTES], 0_u64);
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut count = 0_u64;
     loop {
         match stream.read(&mut buffer)? {
             0 => break,

@@ -20,14 +20,14 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let host = &cluster.hosts[0];
     let addresses = start_smooth(&cluster.lan, &cluster.hosts, REPLICAS)?;
     let addresses: Vec<String> = addresses.into_iter().cycle().take(CLIENTS / 2).collect();
-    let (mut lost, mut all, mut slowest) = (Vec::new(), 0, 0.0_f64);
+    let mut lost = Vec::new();
+    let mut all = 0;
+    let mut slowest = 0.0_f64;
     for round in 0..ROUNDS {
         for order in ["stop-first", "start-first"] {
             let clients = Hammers::start(&cluster.lan.net, &addresses, 1)?;
-            let (order, color) = (
-                format!("--update-order={order}"),
-                format!("--env-add=ROUND={round}"),
-            );
+            let order = format!("--update-order={order}");
+            let color = format!("--env-add=ROUND={round}");
             host.shoal(&["service", "update", "-q", &order, &color, "smooth_web"])?;
             host.shoal(&["service", "rollback", "-q", "smooth_web"])?;
             slowest = slowest.max(clients.max_latency().as_secs_f64());

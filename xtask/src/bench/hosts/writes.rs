@@ -46,7 +46,9 @@ pub(super) fn measure(cluster: &Cluster, program: &Path, report: &mut Report) ->
                 .to_string()
         })
         .collect();
-    let (mut ratios, mut ours, mut theirs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ratios = Vec::new();
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for round in 0..ROUNDS {
         let own = rate(
             cluster,
@@ -104,7 +106,8 @@ impl Etcd {
                 .collect(),
         };
         for (number, host) in cluster.hosts.iter().enumerate() {
-            let (peers, clients) = (format!("{}:2380", url(number)), &etcd.clients[number]);
+            let peers = format!("{}:2380", url(number));
+            let clients = &etcd.clients[number];
             let mut command = host.command("etcd");
             command
                 .args(["--name", NAMES[number], "--initial-cluster", &all.join(",")])

@@ -31,14 +31,18 @@ pub(crate) fn measure(pair: &Pair, location: &str, report: &mut Report) -> Resul
     })?;
     let socket =
         |name: &str| -> Result<SocketAddr> { Ok(format!("{}:{PORT}", pair.address(name)?).parse()?) };
-    let (vip, direct) = (socket("target")?, socket("tasks.target")?);
-    let (mut latencies, mut rates) = (Vec::new(), Vec::new());
+    let vip = socket("target")?;
+    let direct = socket("tasks.target")?;
+    let mut latencies = Vec::new();
+    let mut rates = Vec::new();
     let mut medians = Vec::new();
     for _ in 0..ROUNDS {
-        let (through, straight) = (exchange(&pair.client, vip)?, exchange(&pair.client, direct)?);
+        let through = exchange(&pair.client, vip)?;
+        let straight = exchange(&pair.client, direct)?;
         medians.push(straight);
         latencies.push(through.as_secs_f64() / straight.as_secs_f64());
-        let (through, straight) = (connect(&pair.client, vip)?, connect(&pair.client, direct)?);
+        let through = connect(&pair.client, vip)?;
+        let straight = connect(&pair.client, direct)?;
         rates.push(straight.as_secs_f64() / through.as_secs_f64());
     }
     medians.sort();

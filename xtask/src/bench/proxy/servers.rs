@@ -43,7 +43,8 @@ pub(super) struct Server {
 
 impl Servers {
     pub(super) fn start(net: &Netns, dist: &Path) -> Result<Self> {
-        let (programs, dir) = (clients::proxies()?, tempfile::tempdir()?);
+        let programs = clients::proxies()?;
+        let dir = tempfile::tempdir()?;
         let pem = net.run("openssl", "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout - -subj /CN=localhost -addext subjectAltName=DNS:localhost")?;
         let task = format!("server {{ listen 8000; return 200 {}; }}", "a".repeat(1000));
         for (name, text) in [

@@ -30,7 +30,8 @@ fn named(mut entry: Value, name: &str) -> Value {
 
 /// Returns an archive of the image `app:1` with the given config and config media type.
 fn with_config(config: &Value, media_type: &str) -> Vec<u8> {
-    let (config, layer) = (bytes(config), layer());
+    let config = bytes(config);
+    let layer = layer();
     let manifest = bytes(&json!({"schemaVersion": 2, "mediaType": MANIFEST,
         "config": descriptor(media_type, &config),
         "layers": [descriptor("application/vnd.oci.image.layer.v1.tar", &layer)]}));
@@ -45,7 +46,8 @@ async fn details(case: &str, config: &Value, media_type: &str) -> ImageDetails {
 
 #[tokio::test]
 async fn skips_signature_artifacts() {
-    let (image, bundle) = (oci_image(&[layer()], gzip), b"{}".to_vec());
+    let image = oci_image(&[layer()], gzip);
+    let bundle = b"{}".to_vec();
     let signature = bytes(
         &json!({"schemaVersion": 2, "mediaType": MANIFEST, "artifactType": "application/x-signature",
         "config": descriptor("application/vnd.oci.empty.v1+json", &bundle),

@@ -5,7 +5,9 @@
 
 /// Returns `text` with the variables of `env` substituted, except in single quotes or after a backslash.
 pub(super) fn substitute(text: &str, env: &[String]) -> Result<String, String> {
-    let (mut out, mut rest, mut quote) = (String::new(), text, None);
+    let mut out = String::new();
+    let mut rest = text;
+    let mut quote = None;
     while let Some(next) = rest.chars().next() {
         rest = &rest[next.len_utf8()..];
         if next == '$'

@@ -70,7 +70,8 @@ pub(super) async fn pull_into(images: &Images, address: &str, credential: Option
     let pulled = images.pull_as(&reference, credential, &progress).await;
     drop(progress);
     let events: Vec<ImageEvent> = tokio_stream::StreamExt::collect(events).await;
-    let (mut retries, mut waits) = (Vec::new(), Vec::new());
+    let mut retries = Vec::new();
+    let mut waits = Vec::new();
     for event in events {
         match event {
             ImageEvent::Retrying { reason, .. } => retries.push(reason),
@@ -281,7 +282,8 @@ async fn real_registry_requires_valid_login() {
         password: password.to_owned(),
         ..Credential::default()
     };
-    let (right, wrong) = (login(super::PASSWORD), login("open says me"));
+    let right = login(super::PASSWORD);
+    let wrong = login("open says me");
     for (credential, expected) in [(None, "needs a login"), (Some(&wrong), "\"ada\"")] {
         let error = pull_into(&images, &registry.address, credential)
             .await

@@ -55,10 +55,13 @@ impl FaultyRegistry {
         let seen = std::sync::Arc::new(std::sync::Mutex::new(
             std::collections::HashMap::<String, usize>::new(),
         ));
-        let (documents, blobs) = (std::sync::Arc::new(documents), std::sync::Arc::new(blobs));
+        let documents = std::sync::Arc::new(documents);
+        let blobs = std::sync::Arc::new(blobs);
         let task = tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let (seen, documents, blobs) = (seen.clone(), documents.clone(), blobs.clone());
+                let seen = seen.clone();
+                let documents = documents.clone();
+                let blobs = blobs.clone();
                 tokio::spawn(async move {
                     // Ignore errors from a client that disconnects.
                     drop(respond(socket, &documents, &blobs, fault, &seen).await);
@@ -323,7 +326,8 @@ async fn pulls_host_platform_and_keeps_index() {
     }
     // Two concurrent pulls share one download.
     let (one, two) = tokio::join!(images.pull(&reference, &none), images.pull(&reference, &none));
-    let (one, two) = (one.expect("pull"), two.expect("pull"));
+    let one = one.expect("pull");
+    let two = two.expect("pull");
     assert_eq!(one, two);
     assert_eq!(
         (&one.digest, &one.resolved),

@@ -37,7 +37,8 @@ fn paths(server: &MockServer, part: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_from_mirror_without_contacting_registry() {
-    let (registry, mirror) = (working_server().await, working_server().await);
+    let registry = working_server().await;
+    let mirror = working_server().await;
     let outcome = pull(&registry, &mirror.address).await;
     assert_eq!(outcome.pulled, Ok(image_digest()));
     assert!(registry.requests().is_empty(), "{:?}", registry.requests());
@@ -103,7 +104,8 @@ async fn falls_back_to_registry_and_reports_mirror() {
 #[tokio::test(flavor = "multi_thread")]
 async fn error_names_mirror_and_registry() {
     let empty = || MockServer::start(|_, _| MockResponse(404, Vec::new(), Vec::new()));
-    let (registry, mirror) = (empty().await, empty().await);
+    let registry = empty().await;
+    let mirror = empty().await;
     let error = pull(&registry, &mirror.address)
         .await
         .pulled

@@ -59,12 +59,15 @@ impl MockServer {
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("address").to_string();
-        let (seen, handler): (RequestLog, _) = (Arc::default(), Arc::new(handler));
-        let (requests, own_address) = (Arc::clone(&seen), address.clone());
+        let seen: RequestLog = Arc::default();
+        let handler = Arc::new(handler);
+        let requests = Arc::clone(&seen);
+        let own_address = address.clone();
         let task = tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let (requests, handler, own_address) =
-                    (Arc::clone(&requests), Arc::clone(&handler), own_address.clone());
+                let requests = Arc::clone(&requests);
+                let handler = Arc::clone(&handler);
+                let own_address = own_address.clone();
                 let tls = tls.clone();
                 tokio::spawn(async move {
                     accept(socket, tls, &requests, |request| handler(&own_address, request)).await;

@@ -141,7 +141,8 @@ fn file(certs_dir: &Path, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trusts_registry_once_its_ca_is_installed() {
-    let (company, other) = (Authority::new("company", 2999), Authority::new("other", 2999));
+    let company = Authority::new("company", 2999);
+    let other = Authority::new("other", 2999);
     let server_cert = company.sign("registry", 2999);
     let registry = serve(server_cert.certificate.der(), &server_cert.key, None).await;
     let node = Node::new(&registry).await;
@@ -188,7 +189,8 @@ async fn trusts_installed_self_signed_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_matching_client_certificate() {
-    let (company, other) = (Authority::new("company", 2999), Authority::new("other", 2999));
+    let company = Authority::new("company", 2999);
+    let other = Authority::new("other", 2999);
     let server_cert = company.sign("registry", 2999);
     let registry = serve(server_cert.certificate.der(), &server_cert.key, Some(&company)).await;
     let node = Node::new(&registry).await;

@@ -89,7 +89,8 @@ impl Package {
     }
 
     fn of_tarball(plain: Vec<u8>, compressed: Option<Vec<u8>>) -> Result<Self> {
-        let (mut files, mut daemon) = (Vec::new(), None);
+        let mut files = Vec::new();
+        let mut daemon = None;
         for entry in tar::Archive::new(plain.as_slice()).entries()? {
             let mut entry = entry?;
             let path = entry.path()?.into_owned();
@@ -111,7 +112,8 @@ impl Package {
                 entry.header().entry_type().is_file(),
                 "expected {name:?} to be a regular file"
             );
-            let (mode, start) = (entry.header().mode()? & 0o755, entry.raw_file_position() + 1);
+            let mode = entry.header().mode()? & 0o755;
+            let start = entry.raw_file_position() + 1;
             files.extend([
                 format!("{mode:o}"),
                 start.to_string(),
@@ -138,7 +140,8 @@ impl Package {
     pub(crate) fn check(&self, server: &Server) -> Result<()> {
         let fail =
             |problem: String, remedy: &str| Err(hinted(format!("{}: {problem}", server.destination), remedy));
-        let (machine, glibc) = (server.fact("machine"), server.fact("glibc"));
+        let machine = server.fact("machine");
+        let glibc = server.fact("glibc");
         let minor = glibc
             .split('.')
             .nth(1)

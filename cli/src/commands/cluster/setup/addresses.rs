@@ -64,10 +64,8 @@ async fn unreachable_member<'a>(
     else {
         return Ok(None);
     };
-    let (host, port) = (
-        [host_of(address)],
-        address.rsplit(':').next().unwrap_or_default().parse()?,
-    );
+    let host = [host_of(address)];
+    let port = address.rsplit(':').next().unwrap_or_default().parse()?;
     let reached = all_of(join_all(new.iter().map(|server| server.reachable(port, &host))).await)?;
     let Some((stranger, _)) = new.iter().zip(&reached).find(|(_, found)| found.is_empty()) else {
         return Ok(None);
@@ -93,7 +91,8 @@ async fn unreachable_member<'a>(
 
 /// Returns for each of the `choosing` servers an address that all others reach, preferably a private one.
 async fn choose(choosing: &[&Server], all: &[Server], args: &SetupArgs) -> Result<Vec<String>> {
-    let (mut lists, port) = (Vec::new(), args.port);
+    let mut lists = Vec::new();
+    let port = args.port;
     for server in choosing {
         // An address that several servers have belongs to a local bridge.
         let owners = |address: &str| {

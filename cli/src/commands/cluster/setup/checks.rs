@@ -14,7 +14,8 @@ const OLDEST_KERNEL: [u32; 2] = [5, 12];
 pub(super) fn check(server: &Server, cluster: &str, names: &[&str], ports: &[&str]) -> Result<()> {
     let fail =
         |problem: &str, remedy: &str| Err(hinted(format!("{}: {problem}", server.destination), remedy));
-    let (name, kernel) = (server.fact("name"), server.fact("kernel"));
+    let name = server.fact("name");
+    let kernel = server.fact("kernel");
     let release = kernel.split(['.', '-']).map_while(|it| it.parse::<u32>().ok());
     match server.fact("cluster") {
         "" => {}

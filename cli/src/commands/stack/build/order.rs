@@ -17,7 +17,8 @@ pub(super) fn sort<'a>(bases: &Predecessors<'a>, depends_on: &Predecessors<'a>) 
 
 /// Moves each service's predecessors before it, and keeps the order otherwise. The edge that closes a cycle is ignored.
 fn predecessors_first<'a>(services: Vec<&'a str>, edges: &Predecessors<'a>) -> Vec<&'a str> {
-    let (mut order, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut order = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut stack = Vec::from_iter(services.into_iter().rev().map(|service| (service, false)));
     while let Some((service, is_ready)) = stack.pop() {
         if is_ready {

@@ -107,7 +107,8 @@ pub(super) async fn exec(mut destination: Destination, args: ExecArgs) -> Result
         .task
         .id
         .to_string();
-    let (tty, process) = (args.process.has_terminal(), args.process);
+    let tty = args.process.has_terminal();
+    let process = args.process;
     let args = exec::ExecArgs {
         detach: process.detach,
         interactive: process.interactive && !process.detach,

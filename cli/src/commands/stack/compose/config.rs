@@ -68,10 +68,8 @@ pub(super) fn run(client: &Client, project: &ProjectArgs, args: &ConfigArgs) -> 
 }
 
 fn render(loaded: &Loaded, args: &ConfigArgs) -> Result<String> {
-    let (spec, mut tree) = (
-        loaded.stack.clone().unwrap_or_default(),
-        loaded.merged_json.clone(),
-    );
+    let spec = loaded.stack.clone().unwrap_or_default();
+    let mut tree = loaded.merged_json.clone();
     let selected = select(&spec, &args.names, true)?;
     let keys = |section: &str| {
         tree[section]

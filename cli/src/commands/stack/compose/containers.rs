@@ -231,7 +231,8 @@ pub(in crate::commands::stack) async fn watch_until<T>(
     services: &[Service],
     mut examine: impl FnMut(&ProjectState) -> Result<Option<T>>,
 ) -> Result<T> {
-    let (mut state, mut is_complete) = (ProjectState::default(), false);
+    let mut state = ProjectState::default();
+    let mut is_complete = false;
     // A watch without ids would cover the whole cluster.
     if services.is_empty()
         && let Some(value) = examine(&state)?

@@ -140,7 +140,8 @@ pub(super) async fn build(mut destination: Destination, args: BuildArgs) -> Resu
         bytes: args.memory,
         is_limited: !destination.is_dev,
     };
-    let (connection, omissions) = (&destination.connection, &mut Omissions::default());
+    let connection = &destination.connection;
+    let omissions = &mut Omissions::default();
     build_images(
         connection,
         loaded.builds,
@@ -169,13 +170,12 @@ pub(super) async fn build(mut destination: Destination, args: BuildArgs) -> Resu
 
 pub(super) async fn pull(mut destination: Destination, args: &PullArgs) -> Result<()> {
     let selection = Selection::read(&mut destination, &args.services, args.include_deps)?;
-    let (connection, mut failures, mut done) =
-        (&destination.connection, Failures::default(), BTreeSet::new());
+    let connection = &destination.connection;
+    let mut failures = Failures::default();
+    let mut done = BTreeSet::new();
     for name in selection.names.iter().filter(|name| selection.names_image(name)) {
-        let (image, build) = (
-            &selection.spec.services[name].task.container.image,
-            selection.loaded.builds.get(name),
-        );
+        let image = &selection.spec.services[name].task.container.image;
+        let build = selection.loaded.builds.get(name);
         let policy = match args.policy.as_deref() {
             Some("always") => Some(PullPolicy::Always),
             Some(_) => Some(PullPolicy::Missing),
@@ -203,10 +203,8 @@ pub(super) async fn pull(mut destination: Destination, args: &PullArgs) -> Resul
 }
 
 pub(super) async fn push(mut destination: Destination, args: &PushArgs) -> Result<()> {
-    let (selection, mut failures) = (
-        Selection::read(&mut destination, &args.services, args.include_deps)?,
-        Failures::default(),
-    );
+    let selection = Selection::read(&mut destination, &args.services, args.include_deps)?;
+    let mut failures = Failures::default();
     let builds = selection
         .loaded
         .builds

@@ -144,10 +144,8 @@ pub(super) async fn stop(mut destination: Destination, args: &StopArgs) -> Resul
 }
 
 pub(super) async fn restart(mut destination: Destination, args: &RestartArgs) -> Result<()> {
-    let (named, all) = (
-        destination.select(&args.services.names).await?,
-        destination.select(&[]).await?,
-    );
+    let named = destination.select(&args.services.names).await?;
+    let all = destination.select(&[]).await?;
     let follows = |chosen: &Service, other: &Service| {
         let mut dependencies = other.spec.depends_on.iter();
         !args.no_deps
@@ -431,10 +429,8 @@ fn expand(
     all: &[Service],
     leads_to: impl Fn(&Service, &Service) -> bool,
 ) -> Vec<Service> {
-    let (mut known, mut next) = (
-        BTreeSet::from_iter(chosen.iter().map(|service| service.id.clone())),
-        0,
-    );
+    let mut known = BTreeSet::from_iter(chosen.iter().map(|service| service.id.clone()));
+    let mut next = 0;
     while let Some(service) = chosen.get(next).cloned() {
         chosen.extend(
             all.iter()
@@ -448,7 +444,8 @@ fn expand(
 
 /// Groups the services so that each comes after its dependencies. The members of a cycle come last.
 fn waves(services: &[Service]) -> Vec<Vec<Service>> {
-    let (mut rest, mut waves) = (services.to_vec(), Vec::new());
+    let mut rest = services.to_vec();
+    let mut waves = Vec::new();
     while !rest.is_empty() {
         let is_first = |service: &Service| !rest.iter().any(|other| depends_on(service, other));
         let (first, later): (Vec<_>, Vec<_>) = rest.iter().cloned().partition(is_first);

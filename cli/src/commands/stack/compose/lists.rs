@@ -142,7 +142,8 @@ pub(super) async fn containers(mut destination: Destination, args: &PsArgs) -> R
 
 pub(super) async fn images(mut destination: Destination, args: &ImagesArgs) -> Result<()> {
     let (services, state) = super::access::read(&mut destination, &args.names).await?;
-    let (mut rows, mut ids) = (Vec::new(), BTreeSet::new());
+    let mut rows = Vec::new();
+    let mut ids = BTreeSet::new();
     let is_json = matches!(args.list.format, Some(Format::Json));
     for container in state.containers_of(&services) {
         // The container may be older than the service's spec.
@@ -264,7 +265,8 @@ fn state_name(state: State) -> String {
 }
 
 fn container_row(destination: &Destination, container: &Container<'_>, no_trunc: bool) -> Vec<Value> {
-    let (task, spec) = (container.task, &container.service.spec.task);
+    let task = container.task;
+    let spec = &container.service.spec.task;
     let id = task.status.container.as_deref().unwrap_or(task.id.as_str());
     let words = spec
         .container

@@ -81,7 +81,8 @@ pub(super) struct RunArgs {
 }
 
 pub(super) async fn run(mut destination: Destination, args: RunArgs) -> Result<()> {
-    let (name, from_files) = (&args.service, read_env_files(&args.env_from_file, false)?);
+    let name = &args.service;
+    let from_files = read_env_files(&args.env_from_file, false)?;
     let mut options = UpOptions::of_services(vec![name.clone()]);
     (options.no_deps, options.prune, options.is_preparation) = (args.no_deps, args.remove_orphans, true);
     (options.build, options.pull) = (args.build, args.pull);
@@ -97,7 +98,8 @@ pub(super) async fn run(mut destination: Destination, args: RunArgs) -> Result<(
         ..
     } = deployment;
     let file = inactive::reduce(&destination.connection, &deploy, loaded, spec, name).await?;
-    let (tty, process) = (args.process.has_terminal(), args.process);
+    let tty = args.process.has_terminal();
+    let process = args.process;
     let with_value = |pair: Pair| {
         Some((
             pair.key.clone(),

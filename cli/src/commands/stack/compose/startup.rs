@@ -27,7 +27,9 @@ pub(in crate::commands::stack) async fn wait(
     services: &[Service],
     goal: Goal<'_>,
 ) -> Result<()> {
-    let (start, mut blocked_since, mut ready_since) = (Instant::now(), None, None);
+    let start = Instant::now();
+    let mut blocked_since = None;
+    let mut ready_since = None;
     let examine = |state: &ProjectState| {
         if state.services().count() < services.len() {
             bail!("a service was removed while this command waited for it");
@@ -130,7 +132,9 @@ fn is_met(state: &ProjectState, service: &Service, condition: StartCondition) ->
 }
 
 fn meets(container: &Container<'_>, condition: StartCondition) -> Result<bool> {
-    let (name, code, state) = (container.name(), container.exit_code(), container.state());
+    let name = container.name();
+    let code = container.exit_code();
+    let state = container.state();
     let is_published = container
         .task
         .wait

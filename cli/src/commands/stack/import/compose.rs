@@ -147,7 +147,8 @@ async fn add<'a>(import: &mut Import<'a>, container: Container<'a>) -> Result<()
 
 /// Names the settings that differ, without their values.
 fn differences(service: &ServiceSpec, container: &Container<'_>, image: &Value) -> Vec<String> {
-    let (spec, config) = (&service.task.container, &container.json["Config"]);
+    let spec = &service.task.container;
+    let config = &container.json["Config"];
     let changed = spec
         .env
         .iter()
@@ -185,9 +186,8 @@ fn differences(service: &ServiceSpec, container: &Container<'_>, image: &Value) 
             .map(|it| format!("port {it}")),
     );
     for mount in container.mounts() {
-        let (target, real) = (text(&mount["Destination"]), |path: &str| {
-            std::fs::canonicalize(path).ok()
-        });
+        let target = text(&mount["Destination"]);
+        let real = |path: &str| std::fs::canonicalize(path).ok();
         let is_same = match spec
             .mounts
             .iter()

@@ -52,7 +52,8 @@ impl Engine {
                 return Err(usage("name the machines that run Docker, such as root@a root@b"));
             }
         };
-        let (nodes, mut engines) = (list_nodes(connection).await?, Vec::<Self>::new());
+        let nodes = list_nodes(connection).await?;
+        let mut engines = Vec::<Self>::new();
         for server in servers {
             let node = nodes.iter().find(|it| it.node.id.as_str() == server.fact("node"));
             let node = node

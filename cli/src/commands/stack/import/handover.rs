@@ -159,7 +159,8 @@ impl Handover {
                     .map(drop),
             );
         }
-        let (mut resumed, services) = (Vec::new(), self.services.iter().filter(|it| !it.is_scattered));
+        let mut resumed = Vec::new();
+        let services = self.services.iter().filter(|it| !it.is_scattered);
         for service in services.clone() {
             // The user may have deployed it again.
             if constraints(&home.get(&format!("services/{}", service.id)).await?["Spec"])
@@ -172,10 +173,8 @@ impl Handover {
         }
         all_of(results)?;
         for service in services {
-            let (name, is_resumed) = (
-                text(&service.spec["Name"]),
-                resumed.iter().any(|it| it.id == service.id),
-            );
+            let name = text(&service.spec["Name"]);
+            let is_resumed = resumed.iter().any(|it| it.id == service.id);
             let remark = if is_resumed && !service.pins.is_empty() {
                 ", which a new constraint keeps with its data"
             } else {
@@ -214,13 +213,11 @@ fn constraints(spec: &Value) -> &[Value] {
 }
 
 fn with_constraints(old: &Value, added: &[String]) -> Value {
-    let (mut spec, added) = (
-        old.clone(),
-        added
-            .iter()
-            .map(|it| json!(it))
-            .filter(|it| !constraints(old).contains(it)),
-    );
+    let mut spec = old.clone();
+    let added = added
+        .iter()
+        .map(|it| json!(it))
+        .filter(|it| !constraints(old).contains(it));
     spec["TaskTemplate"]["Placement"]["Constraints"] =
         constraints(old).iter().cloned().chain(added).collect();
     spec

@@ -14,10 +14,8 @@ const SCRIPT: &str = r#"loaded=$(docker -H unix:///var/run/docker.sock save "$1"
 
 pub(super) async fn copy(import: &mut Import<'_>, connection: &Connection, engines: &[Engine]) -> Result<()> {
     for (key, service) in &mut import.spec.services {
-        let (spec, containers) = (
-            &mut service.task.container,
-            import.containers.get(key).map_or(&[][..], Vec::as_slice),
-        );
+        let spec = &mut service.task.container;
+        let containers = import.containers.get(key).map_or(&[][..], Vec::as_slice);
         if BTreeSet::from_iter(containers.iter().map(|it| text(&it.engine.info["Architecture"]))).len() > 1 {
             note_line(&format!(
                 "Service {key} runs on several architectures, so its image comes from the registry"

@@ -10,10 +10,8 @@ use std::collections::BTreeSet;
 
 /// Returns the labels to add, each with its node's name.
 pub(super) async fn plan(import: &mut Import<'_>, engines: &[Engine]) -> Result<Vec<(String, String)>> {
-    let (mut nodes, mut added) = (
-        Vec::from_iter(engines.iter().map(|it| it.node.clone())),
-        Vec::new(),
-    );
+    let mut nodes = Vec::from_iter(engines.iter().map(|it| it.node.clone()));
+    let mut added = Vec::new();
     for (engine, node) in engines
         .iter()
         .zip(&mut nodes)
@@ -43,10 +41,8 @@ pub(super) async fn plan(import: &mut Import<'_>, engines: &[Engine]) -> Result<
         else {
             continue;
         };
-        let (texts, hosts) = (
-            &mut service.task.placement.constraints,
-            BTreeSet::from_iter(containers.iter().map(|it| it.engine.node.name())),
-        );
+        let texts = &mut service.task.placement.constraints;
+        let hosts = BTreeSet::from_iter(containers.iter().map(|it| it.engine.node.name()));
         let constraints = constraint::parse_all(texts);
         let fits = |node: &Node| node.is_active() && constraints.iter().all(|it| it.matches(node));
         let mounts = || containers.iter().flat_map(Container::mounts);

@@ -30,10 +30,8 @@ pub(super) async fn add_all(
         for id in BTreeSet::from_iter(uses.map(|it| text(&it[key]))) {
             let mut object = import.home.get(&format!("{}s/{id}", kind.name())).await?;
             let (mut spec, content) = payload::read_spec(Fields::new("", object["Spec"].take())?, kind)?;
-            let (name, is_own) = (
-                spec.name.clone(),
-                spec.labels.remove(STACK_LABEL).as_ref() == Some(&import.spec.name),
-            );
+            let name = spec.name.clone();
+            let is_own = spec.labels.remove(STACK_LABEL).as_ref() == Some(&import.spec.name);
             let request = v1::GetPayloadRequest {
                 kind: v1::PayloadKind::from(kind).into(),
                 reference: name.clone(),
@@ -120,7 +118,8 @@ async fn read_unused(
     other: &Container<'_>,
     (id, name): (&str, &str),
 ) -> Result<Vec<u8>> {
-    let (home, service) = (import.home, format!("shoal-import-{id}"));
+    let home = import.home;
+    let service = format!("shoal-import-{id}");
     let container = json!({
         "Image": other.json["Image"],
         "Command": ["sleep", "600"],

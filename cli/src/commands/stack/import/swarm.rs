@@ -31,26 +31,22 @@ pub(super) async fn read<'a>(
     if services.is_empty() {
         return Ok(None);
     }
-    let (mut import, nodes) = (
-        Import::new(
-            home,
-            StackSpec {
-                name: name.to_owned(),
-                ..StackSpec::default()
-            },
-        ),
-        home.get("nodes").await?,
+    let mut import = Import::new(
+        home,
+        StackSpec {
+            name: name.to_owned(),
+            ..StackSpec::default()
+        },
     );
+    let nodes = home.get("nodes").await?;
     for service in &services {
         let full = text(&service["Spec"]["Name"]);
         let result = async {
             let key = full
                 .strip_prefix(&format!("{name}_"))
                 .context("its name does not start with the stack's")?;
-            let (spec, containers) = (
-                translate(&mut import, connection, &service["Spec"]).await?,
-                containers(home, engines, service).await?,
-            );
+            let spec = translate(&mut import, connection, &service["Spec"]).await?;
+            let containers = containers(home, engines, service).await?;
             if containers.iter().any(Container::is_running)
                 || (spec.mode.replicas() == Some(0) && !spec.mode.is_job())
             {
@@ -117,10 +113,8 @@ async fn translate(
 
 /// Returns the running containers, or else the last one. Fails unless the service is at rest.
 async fn containers<'a>(home: &Engine, engines: &'a [Engine], service: &Value) -> Result<Vec<Container<'a>>> {
-    let (state, mut tasks) = (
-        text(&service["UpdateStatus"]["State"]),
-        home.list("tasks", "service", text(&service["ID"])).await?,
-    );
+    let state = text(&service["UpdateStatus"]["State"]);
+    let mut tasks = home.list("tasks", "service", text(&service["ID"])).await?;
     ensure!(
         !state.ends_with("paused"),
         "its update is paused: complete it or roll it back in Docker"
@@ -130,7 +124,8 @@ async fn containers<'a>(home: &Engine, engines: &'a [Engine], service: &Value) -
         ["running", "ready", "complete"].contains(&text(&it["DesiredState"]))
             && it["Status"]["State"] != "complete"
     };
-    let (live, mut found) = (Vec::from_iter(tasks.iter().filter(is_live)), Vec::new());
+    let live = Vec::from_iter(tasks.iter().filter(is_live));
+    let mut found = Vec::new();
     for task in &live {
         ensure!(
             task["Status"]["State"] == "running",

@@ -52,13 +52,11 @@ pub(super) async fn plan<'a>(
             .filter(|it| it.is_running())
             .flat_map(|it| it.mounts().iter().map(move |mount| (it, mount)));
         for (container, mount) in mounts.filter(|it| it.1["Type"] == "volume") {
-            let (source, target) = (
-                container
-                    .engine
-                    .get(&format!("volumes/{}", text(&mount["Name"])))
-                    .await?,
-                text(&mount["Destination"]),
-            );
+            let source = container
+                .engine
+                .get(&format!("volumes/{}", text(&mount["Name"])))
+                .await?;
+            let target = text(&mount["Destination"]);
             let mut name = text(&source["Name"]).to_owned();
             if named_mount(service, target).is_none() {
                 if container
@@ -159,7 +157,8 @@ fn add<'a>(
     mount: Option<&mut MountSource>,
     copy: VolumeCopy<'a>,
 ) -> Result<()> {
-    let (plugin, options) = (text(&copy.source["Driver"]), &copy.source["Options"]);
+    let plugin = text(&copy.source["Driver"]);
+    let options = &copy.source["Options"];
     if let Some(MountSource::Volume { driver, .. }) = mount
         && (plugin != "local" || keys(options).next().is_some())
     {

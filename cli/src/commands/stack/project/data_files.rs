@@ -18,7 +18,8 @@ pub(super) fn find(
     cluster: &Cluster,
     explicit: &BTreeSet<String>,
 ) -> BTreeSet<String> {
-    let (mut written, mut spread) = (BTreeSet::new(), BTreeSet::new());
+    let mut written = BTreeSet::new();
+    let mut spread = BTreeSet::new();
     for service in stack.services.values() {
         let is_spread = service.mode.replicas() > Some(1) || service.automation.autoscale.is_some();
         for mount in &service.task.container.mounts {

@@ -49,7 +49,8 @@ impl Candidates<'_> {
         new: &ServiceSpec,
         task: &Task,
     ) -> Vec<Finding> {
-        let (name, container) = (&running.name, &running.task.container);
+        let name = &running.name;
+        let container = &running.task.container;
         let is_local = task.node.as_ref() == self.local_node && task.status.state == TaskState::Running;
         let kept = host_paths::binds(container)
             .filter(|bind| is_local && host_paths::binds(&new.task.container).any(|other| other.0 == bind.0));

@@ -98,7 +98,9 @@ impl<'a> Shipper<'a> {
         plans: &BTreeMap<String, BindPlan>,
         omissions: &mut Omissions,
     ) -> Result<Images> {
-        let (mut images, mut uploads, mut roots) = (Images::new(), Vec::new(), BTreeSet::new());
+        let mut images = Images::new();
+        let mut uploads = Vec::new();
+        let mut roots = BTreeSet::new();
         let mut scanner = Scanner {
             project,
             plans,
@@ -155,7 +157,8 @@ impl<'a> Shipper<'a> {
         upload: Result<Upload>,
         omissions: &mut Omissions,
     ) -> Option<Upload> {
-        let (name, path) = (project.volume_name(&stack.name, root), project.relative(root));
+        let name = project.volume_name(&stack.name, root);
+        let path = project.relative(root);
         let mut upload = match upload {
             Ok(upload) => upload,
             Err(error) => {
@@ -167,7 +170,8 @@ impl<'a> Shipper<'a> {
                 return None;
             }
         };
-        let (tag, mount) = (&upload.fingerprint.tag, self.cluster.mount_of_volume(&name));
+        let tag = &upload.fingerprint.tag;
+        let mount = self.cluster.mount_of_volume(&name);
         let running = mount.and_then(MountSource::seed).map(seeds::tag_of);
         for node in self
             .cluster

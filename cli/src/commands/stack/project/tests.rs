@@ -139,7 +139,8 @@ fn data_becomes_a_volume_if_this_node_cannot_run_its_services() {
         |_, cluster| cluster.nodes[0].spec.availability = Availability::Drain,
     ];
     for change in changes {
-        let (mut stack, mut cluster) = (stack(&[("db", &["data"])]), cluster(false, 2));
+        let mut stack = stack(&[("db", &["data"])]);
+        let mut cluster = cluster(false, 2);
         change(stack.services.get_mut("db").unwrap(), &mut cluster);
         assert_eq!(plans(&stack, &cluster, Policy::Auto), ["volume /p/data"]);
     }
@@ -178,7 +179,8 @@ fn data_stays_where_an_earlier_deploy_left_it() {
 
 #[test]
 fn data_that_loses_its_writer_is_shipped_only_on_request() {
-    let (stack, mut cluster) = (stack(&[("web", &["data:ro"])]), cluster(true, 2));
+    let stack = stack(&[("web", &["data:ro"])]);
+    let mut cluster = cluster(true, 2);
     let described = cluster.nodes[1].description.as_mut().unwrap();
     described.volumes.insert("shop_project_data".to_owned());
     assert_eq!(plans(&stack, &cluster, Policy::Auto), ["volume /p/data"]);
@@ -267,7 +269,8 @@ fn scan(root: &Path, excluded: &[&str]) -> anyhow::Result<Tree> {
 #[test]
 fn hash_covers_contents_modes_and_symlinks_only() {
     let root = tempfile::tempdir().unwrap();
-    let (file, link) = (root.path().join("run.sh"), root.path().join("link"));
+    let file = root.path().join("run.sh");
+    let link = root.path().join("link");
     let hash = || scan(root.path(), &["data"]).unwrap().fingerprint().unwrap().tag;
     fs::write(&file, "one").unwrap();
     let mut seen = vec![hash()];
@@ -305,7 +308,8 @@ fn digest_matches_that_of_nodes() {
 
 #[test]
 fn files_stay_shipped_on_one_machine() {
-    let (stack, mut cluster) = (stack(&[("web", &["a.conf", "data"])]), cluster(false, 1));
+    let stack = stack(&[("web", &["a.conf", "data"])]);
+    let mut cluster = cluster(false, 1);
     set_running(&mut cluster, &stack);
     assert_eq!(plans(&stack, &cluster, Policy::Ship), ["shipped", "host"]);
     cluster.running.get_mut("web").unwrap().mounts[0].source = MountSource::Image {

@@ -142,7 +142,8 @@ impl Tree {
     }
 
     pub(super) fn fingerprint(&self) -> Result<Fingerprint> {
-        let (mut hash, mut files) = (Sha256::new(), BTreeSet::new());
+        let mut hash = Sha256::new();
+        let mut files = BTreeSet::new();
         for (name, entry) in &self.entries {
             hash.update(Sha256::digest(name.as_os_str().as_encoded_bytes()));
             let mut entry_hash = Sha256::new();

@@ -39,7 +39,8 @@ impl Deployment {
         destination: &mut Destination,
         options: &UpOptions,
     ) -> Result<Self> {
-        let (client, is_dev) = (destination.client.clone(), destination.is_dev);
+        let client = destination.client.clone();
+        let is_dev = destination.is_dev;
         let mut args = arguments(destination, options);
         let project = destination.project()?;
         project
@@ -149,7 +150,8 @@ pub(in crate::commands::stack) fn select(
     if names.is_empty() {
         return Ok(spec.services.keys().cloned().collect());
     }
-    let (mut selected, mut queue) = (BTreeSet::new(), Vec::from_iter(names.iter().map(String::as_str)));
+    let mut selected = BTreeSet::new();
+    let mut queue = Vec::from_iter(names.iter().map(String::as_str));
     while let Some(name) = queue.pop() {
         let service = spec
             .services

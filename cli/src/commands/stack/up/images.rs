@@ -63,7 +63,8 @@ pub(super) fn limit_to(
 
 /// Keeps the builds of these services, and of those that their `additional_contexts` name.
 pub(in crate::commands::stack) fn keep_builds(services: &BTreeSet<String>, loaded: &mut Loaded) {
-    let (mut needed, mut queue) = (BTreeSet::new(), Vec::from_iter(services));
+    let mut needed = BTreeSet::new();
+    let mut queue = Vec::from_iter(services);
     while let Some(name) = queue.pop() {
         let is_new = needed.insert(name.clone());
         if is_new && let Some(build) = loaded.builds.get(name) {

@@ -31,9 +31,8 @@ pub(super) struct WatchedFiles {
 impl WatchedFiles {
     pub(super) fn new(rule: &WatchRule, build: Option<&Build>) -> Result<Self> {
         fs::metadata(&rule.path).with_context(|| format!("cannot watch {}", rule.path))?;
-        let (root, parse) = (PathBuf::from(&rule.path), |text: String| {
-            IgnorePatterns::parse("develop.watch", text.as_bytes())
-        });
+        let root = PathBuf::from(&rule.path);
+        let parse = |text: String| IgnorePatterns::parse("develop.watch", text.as_bytes());
         let mut ignored = vec![(
             root.clone(),
             parse(format!("{ALWAYS_IGNORED}\n{}", rule.ignore.join("\n")))?,
@@ -72,7 +71,8 @@ impl WatchedFiles {
 
     /// Returns the paths that were added, changed or removed since the last call.
     pub(super) fn take_changes(&mut self) -> Result<BTreeSet<PathBuf>> {
-        let (mut new, mut pending) = (Listing::new(), vec![self.root.clone()]);
+        let mut new = Listing::new();
+        let mut pending = vec![self.root.clone()];
         while let Some(path) = pending.pop() {
             match self.visit(&path, &mut new, &mut pending) {
                 Err(error)

@@ -117,7 +117,8 @@ impl Candidates {
 
     /// Returns the backup that the query selects from this repository alone, followed by its predecessors.
     fn line(&self, query: BackupQuery<'_>, warnings: &mut Vec<String>) -> Result<Vec<&Backup>, Rejection> {
-        let (subject, backups) = (&self.subject, self.backups.as_slice());
+        let subject = &self.subject;
+        let backups = self.backups.as_slice();
         let mut members = self.history.members(backups);
         let point = self.history.restore_point(backups);
         let has_taken_over =
@@ -204,7 +205,8 @@ impl Candidates {
         if readable().any(is_unrelated) || is_contested(latest, readable()) {
             return Err(self.ambiguity(at));
         }
-        let (subject, host) = (&self.subject, &latest.host);
+        let subject = &self.subject;
+        let host = &latest.host;
         if !self.is_read_only && self.history.is_concurrent(latest) {
             let message = format!(
                 "{subject} has no backup from this cluster; another cluster that uses the store has made {}",

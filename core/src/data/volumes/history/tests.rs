@@ -74,7 +74,8 @@ fn back_up<'a>(history: &mut History, backups: &'a mut Vec<Backup>, id: &str, at
 
 /// Returns a volume with backups at these hours, whose ids are its name and the hour.
 fn volume(name: &str, hours: &[i64]) -> (History, Vec<Backup>) {
-    let (mut history, mut backups) = (history(1, 1), Vec::new());
+    let mut history = history(1, 1);
+    let mut backups = Vec::new();
     for at in hours {
         back_up(&mut history, &mut backups, &format!("{name}{at}"), *at);
     }
@@ -104,7 +105,9 @@ proptest! {
         let keep = Retention { last, hourly, daily, weekly, monthly, yearly };
         let [first_copy, second_copy] = [7, 8].map(|epoch| restored_cluster(&history(1, 1), epoch));
         let mut writers = [history(1, 1), history(1, 2), history(2, 1), first_copy, second_copy];
-        let (mut backups, pinned, requested) = (Vec::new(), 0, 1);
+        let mut backups = Vec::new();
+let pinned = 0;
+let requested = 1;
         for (index, &(writer, now, kind)) in steps.iter().enumerate() {
             let history = &mut writers[writer];
             let backup = back_up(history, &mut backups, &index.to_string(), now);
@@ -177,7 +180,8 @@ fn a_disaster_recovery_gets_the_newest_backup_of_production_and_not_a_drills() {
     back_up(&mut drill, &mut backups, "d3", 3);
     assert_eq!(pick(&[(&production, &backups)], RESTORE).unwrap(), "p2!");
     assert_eq!(pick(&[(&rebuilt, &backups)], RECOVERY).unwrap(), "p2!");
-    let (from_drill, no_cluster) = (restored_cluster(&drill, 9), History::default());
+    let from_drill = restored_cluster(&drill, 9);
+    let no_cluster = History::default();
     assert_eq!(
         pick(&[(&from_drill, &backups)], RECOVERY),
         Err(RejectionCode::Conflict)
@@ -203,7 +207,8 @@ fn a_disaster_recovery_gets_the_newest_backup_of_production_and_not_a_drills() {
 
 #[test]
 fn other_data_is_restored_only_if_it_is_named_or_the_only_choice() {
-    let ((_, mut backups), new) = (volume("old", &[1]), history(1, 2));
+    let (_, mut backups) = volume("old", &[1]);
+    let new = history(1, 2);
     assert_eq!(pick(&[(&new, &backups)], RECOVERY), Err(RejectionCode::NotFound));
     assert_eq!(pick(&[(&new, &backups)], RESTORE).unwrap(), "old1!");
     back_up(&mut history(2, 3), &mut backups, "other", 2);
@@ -221,7 +226,8 @@ fn a_concurrent_clusters_backups_are_restored_only_on_request() {
         created_at: hour(at),
         ..history
     };
-    let (successor, neighbour) = (created_at(4, history(2, 2)), created_at(2, history(2, 2)));
+    let successor = created_at(4, history(2, 2));
+    let neighbour = created_at(2, history(2, 2));
     assert_eq!(pick(&[(&successor, &backups)], RESTORE).unwrap(), "old3!");
     assert_eq!(
         pick(&[(&neighbour, &backups)], RESTORE),
@@ -265,7 +271,9 @@ fn backups_without_a_lineage_expire_only_with_the_adopted_data() {
 
 #[test]
 fn volumes_are_restored_from_their_newest_common_instant() {
-    let (mut data, log, other) = (volume("d", &[1, 2, 3]), volume("l", &[1, 2]), volume("o", &[4]));
+    let mut data = volume("d", &[1, 2, 3]);
+    let log = volume("l", &[1, 2]);
+    let other = volume("o", &[4]);
     let both = [(&data.0, &data.1), (&log.0, &log.1)];
     assert_eq!(pick(&both, RESTORE).unwrap(), "d2 l2!");
     assert_eq!(
@@ -303,7 +311,8 @@ fn volumes_are_restored_from_their_newest_common_instant() {
 
 #[test]
 fn a_recovery_does_not_undo_a_restore() {
-    let ((mut data, mut backups), log) = (volume("d", &[1, 2]), volume("l", &[1, 2]));
+    let (mut data, mut backups) = volume("d", &[1, 2]);
+    let log = volume("l", &[1, 2]);
     restore(&mut data, &backups, "d1");
     assert_eq!(pick(&[(&data, &backups)], RECOVERY).unwrap(), "d1");
     assert_eq!(pick(&[(&data, &backups)], RESTORE).unwrap(), "d2");

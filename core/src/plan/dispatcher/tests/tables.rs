@@ -258,7 +258,9 @@ fn endpoint_is_listed_while_running_and_drains_before_removal() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let web = world.service("web", &[&front], None);
-    let (here, there, elsewhere) = (world.open(), world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
+    let elsewhere = world.open();
     let mut first = world.task(&web, &here);
     world.set_state(&mut first, TaskState::Running);
     let mut second = world.task(&web, &there);
@@ -285,10 +287,12 @@ fn endpoint_is_listed_while_running_and_drains_before_removal() {
 #[test]
 fn node_has_network_only_while_it_has_tasks_there() {
     let mut world = World::new();
-    let (front, back) = (world.network("front", 1), world.network("back", 2));
+    let front = world.network("front", 1);
+    let back = world.network("back", 2);
     let web = world.service("web", &[&front], None);
     let db = world.service("db", &[&front, &back], None);
-    let (here, there) = (world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
     let mut task = world.task(&db, &here);
     world.set_state(&mut task, TaskState::Running);
     assert_eq!(world.held[&there].1.services, BTreeMap::new());
@@ -317,7 +321,8 @@ fn node_has_network_only_while_it_has_tasks_there() {
 fn published_services_reach_every_node() {
     let mut world = World::new();
     let front = world.network("front", 1);
-    let (here, there) = (world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
     let mut web = world.service("web", &[&front], Some(8080));
     assert_eq!(world.held[&there].1.services.len(), 1);
     let mut task = world.task(&web, &here);
@@ -349,10 +354,12 @@ fn published_services_reach_every_node() {
 #[test]
 fn old_task_lists_its_ports_when_service_ports_differ() {
     let mut world = World::new();
-    let (front, back) = (world.network("front", 1), world.network("back", 2));
+    let front = world.network("front", 1);
+    let back = world.network("back", 2);
     let mut web = world.service("web", &[&front], Some(8080));
     let guest = world.service("guest", &[&front], None);
-    let (here, there) = (world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
     let mut old = world.task(&web, &here);
     world.set_state(&mut old, TaskState::Running);
     world.task(&guest, &there);
@@ -407,12 +414,12 @@ fn sends_pools_added_later() {
 fn ingress_members_do_not_see_each_other() {
     let mut world = World::new();
     let ingress = world.ingress.clone();
-    let (here, there) = (world.open(), world.open());
-    let (one, two) = (
-        world.service("one", &[&ingress], None),
-        world.service("two", &[&ingress], None),
-    );
-    let (mut first, mut second) = (world.task(&one, &here), world.task(&two, &there));
+    let here = world.open();
+    let there = world.open();
+    let one = world.service("one", &[&ingress], None);
+    let two = world.service("two", &[&ingress], None);
+    let mut first = world.task(&one, &here);
+    let mut second = world.task(&two, &there);
     assert_eq!(
         world.set_state(&mut first, TaskState::Running),
         BTreeMap::from([node_diff(&here, &["+endpoint"])])
@@ -466,7 +473,8 @@ fn several_entries_are_one_diff() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let web = world.service("web", &[&front], None);
-    let (here, there) = (world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
     let mut task = world.task(&web, &here);
     let mut other = world.task(&web, &there);
     let mut events = Vec::new();
@@ -516,12 +524,14 @@ fn node(id: &NodeId, address: &str, state: NodeState) -> Node {
 #[test]
 fn sends_encrypted_addresses_separately_and_node_keys() {
     let mut world = World::new();
-    let (plain, encrypted) = (world.network("front", 1), world.network("back", 2));
+    let plain = world.network("front", 1);
+    let encrypted = world.network("back", 2);
     let mut back = Network::clone(world.store.view().network(&encrypted).unwrap());
     back.spec.options.insert(ENCRYPTED.to_owned(), String::new());
     world.apply(vec![back.into()]);
     let web = world.service("web", &[&plain, &encrypted], None);
-    let (here, there) = (world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
     world.task(&web, &here);
     let task = world.task(&web, &there);
     let tables = &world.held[&here].1;
@@ -549,7 +559,9 @@ fn placement_is_listed_from_assignment_until_exit() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let web = world.service("web", &[&front], None);
-    let (here, there, elsewhere) = (world.open(), world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
+    let elsewhere = world.open();
     world.task(&web, &here);
     let task = world.task(&web, &there);
     let places = |world: &World| {
@@ -577,7 +589,9 @@ fn tasks_of_a_node_that_is_down_leave_the_tables_of_all_others() {
     let mut world = World::new();
     let front = world.network("front", 1);
     let web = world.service("web", &[&front], Some(8080));
-    let (here, there, elsewhere) = (world.open(), world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
+    let elsewhere = world.open();
     for id in [&here, &there] {
         world.apply(vec![node(id, "192.0.2.2", NodeState::Ready).into()]);
     }
@@ -621,7 +635,8 @@ fn tasks_of_a_node_that_is_down_leave_the_tables_of_all_others() {
 #[test]
 fn every_node_receives_node_addresses() {
     let mut world = World::new();
-    let (here, there) = (world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
     let diffs = world.apply(vec![node(&there, "192.0.2.3", NodeState::Ready).into()]);
     assert_eq!(
         diffs,
@@ -657,7 +672,8 @@ fn task_names_are_sent_on_assignment_and_follow_templates() {
     templated.task.container.domainname = Some("corp.test".to_owned());
     (web.revision, templated.key.number) = (2, 2);
     world.apply(vec![templated.into(), web.clone().into()]);
-    let (here, there) = (world.open(), world.open());
+    let here = world.open();
+    let there = world.open();
     let rename = |world: &mut World, name: &str| {
         let mut renamed = node(&there, "", NodeState::Ready);
         name.clone_into(&mut renamed.description.as_mut().unwrap().hostname);

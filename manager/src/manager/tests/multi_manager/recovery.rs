@@ -8,7 +8,8 @@ use shoal_machine::StopReason;
 async fn superseded_managers_stop() {
     let mut cluster = TestCluster::start(3).await;
     let survivor = cluster.managers.remove(0);
-    let (credentials, address) = (survivor.credentials.clone(), survivor.address);
+    let credentials = survivor.credentials.clone();
+    let address = survivor.address;
     survivor.stop().await;
     let state = cluster.states[0].path();
     recover(&state.join("raft"), &credentials).unwrap();

@@ -68,7 +68,8 @@ async fn forwards_large_write_separately() {
 #[tokio::test]
 async fn forwarding_grants_no_extra_rights() {
     let cluster = TestCluster::start(2).await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
     let manager = &cluster.managers[leader];
     let other = &cluster.managers[follower];
     let forward = async |credentials, on_behalf_of: &str| {

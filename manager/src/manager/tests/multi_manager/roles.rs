@@ -36,12 +36,11 @@ struct TokenClient {
 
 impl TokenClient {
     async fn create(cluster: &TestCluster, role: UserRole, lifetime_seconds: u64) -> Self {
-        let (mut users, user) = (UsersClient::new(cluster.channel(0).await), role.name().to_owned());
+        let mut users = UsersClient::new(cluster.channel(0).await);
+        let user = role.name().to_owned();
         let only = |is_set: bool, text: &str| Vec::from_iter(is_set.then(|| text.to_owned()));
-        let (stacks, hosts) = (
-            only(role != UserRole::Admin, "sh*"),
-            only(role == UserRole::Operator, "shop.test"),
-        );
+        let stacks = only(role != UserRole::Admin, "sh*");
+        let hosts = only(role == UserRole::Operator, "shop.test");
         let rights = Some(
             UserRights {
                 role,
@@ -195,7 +194,9 @@ async fn deploy(cluster: &TestCluster, admin: &TokenClient, name: &str) -> Strin
 
 /// Returns a request about a stack, whose service, network, config and volume are all named `<stack>_web`.
 fn request(path: &str, stack: &str, task: &str) -> Value {
-    let (name, kind, spec) = (format!("{stack}_web"), "PAYLOAD_KIND_CONFIG", stack_json(stack));
+    let name = format!("{stack}_web");
+    let kind = "PAYLOAD_KIND_CONFIG";
+    let spec = stack_json(stack);
     let files = format!("{PROJECT_REPOSITORY}:0-{stack}");
     let labelled = |spec: &Value| {
         let mut spec = spec.clone();

@@ -104,10 +104,8 @@ async fn revocation_applies_on_every_manager() {
         .collect();
     assert_eq!((users[0].name.as_str(), issuers), ("bob", vec!["ann", "bob"]));
 
-    let (laptop_streams, desktop_streams) = (
-        watch_all(&cluster, &laptop).await,
-        watch_all(&cluster, &desktop).await,
-    );
+    let laptop_streams = watch_all(&cluster, &laptop).await;
+    let desktop_streams = watch_all(&cluster, &desktop).await;
     let mut client = UsersClient::new(connect(&desktop).await);
     let request = v1::RevokeCertificateRequest {
         reference: hex::encode(&laptop.key_digest().unwrap()[..6]),

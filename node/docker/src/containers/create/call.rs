@@ -30,7 +30,8 @@ pub(in crate::containers) async fn create(app: App, request: Request) -> Result<
         "" => random_name(),
         name => names::check(name)?.to_owned(),
     };
-    let (version, kernel) = (request.version(), Kernel::get());
+    let version = request.version();
+    let kernel = Kernel::get();
     let platform = request.text("platform").to_owned();
     let mut document = Document::decode(&request.json().await?)?;
     let mut warnings = verify::request(&mut document, version, kernel)?;

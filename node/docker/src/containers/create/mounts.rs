@@ -151,10 +151,8 @@ fn check_mount(entry: &Value) -> Result<(), String> {
     if let Some((key, _)) = OPTIONS.into_iter().find(is_foreign) {
         return Err(format!("field {key} must not be specified"));
     }
-    let (subpath, propagation) = (
-        text(&entry["VolumeOptions"]["Subpath"]),
-        text(&entry["BindOptions"]["Propagation"]),
-    );
+    let subpath = text(&entry["VolumeOptions"]["Subpath"]);
+    let propagation = text(&entry["BindOptions"]["Propagation"]);
     Err(match kind {
         "bind" if source.is_empty() => "field Source must not be empty".to_owned(),
         "bind" if !propagation.is_empty() && Propagation::from_name(propagation).is_none() => {

@@ -56,7 +56,8 @@ pub(super) fn security(
 
 /// Reads `LogConfig`.
 pub(super) fn log(config: &Value) -> Result<LogSpec, ApiError> {
-    let (driver, options) = (text(&config["Type"]), &config["Config"]);
+    let driver = text(&config["Type"]);
+    let options = &config["Config"];
     let options = match driver {
         "none" => Value::Null,
         "" | "json-file" | "local" => {
@@ -78,7 +79,8 @@ fn check_log_options(driver: &str, options: &Value) -> Result<(), ApiError> {
             "unknown log opt '{key}' for {driver} log driver"
         )));
     }
-    let (mode, buffer) = (text(&options["mode"]), options["max-buffer-size"].as_str());
+    let mode = text(&options["mode"]);
+    let buffer = options["max-buffer-size"].as_str();
     reject_first([
         (
             !matches!(mode, "" | "blocking" | "non-blocking"),

@@ -172,7 +172,8 @@ fn check_network_mode(config: &Value, host: &Value) -> Result<(), ApiError> {
 }
 
 fn check_config(config: &Value) -> Result<(), ApiError> {
-    let (workdir, signal) = (text(&config["WorkingDir"]), text(&config["StopSignal"]));
+    let workdir = text(&config["WorkingDir"]);
+    let signal = text(&config["StopSignal"]);
     let health = &config["Healthcheck"];
     reject_first([
         (
@@ -225,7 +226,8 @@ fn check_host(host: &Value) -> Result<(), ApiError> {
             )])?;
         }
     }
-    let (isolation, runtime) = (text(&host["Isolation"]), text(&host["Runtime"]));
+    let isolation = text(&host["Isolation"]);
+    let runtime = text(&host["Runtime"]);
     let score = number(&host["OomScoreAdj"]);
     reject_first([
         (

@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn sample_includes_previous_one() {
-        let (older, newer) = (reading(5, 1_000_000_000), reading(9, 2_000_000_000));
+        let older = reading(5, 1_000_000_000);
+        let newer = reading(9, 2_000_000_000);
         let first = write(("c", "web"), Some(&older), None);
         assert_eq!(first["preread"], NEVER);
         assert_eq!(first["precpu_stats"]["cpu_usage"]["total_usage"], 0);

@@ -3,7 +3,8 @@
 /// Formats a duration, such as `About a minute` or `3 hours`.
 pub(super) fn duration(nanoseconds: i64) -> String {
     let seconds = nanoseconds.max(0) / 1_000_000_000;
-    let (minutes, hours) = (seconds / 60, (seconds + 1800) / 3600);
+    let minutes = seconds / 60;
+    let hours = (seconds + 1800) / 3600;
     match (seconds, minutes, hours) {
         (0, _, _) => "Less than a second".to_owned(),
         (1, _, _) => "1 second".to_owned(),

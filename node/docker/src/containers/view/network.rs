@@ -74,7 +74,8 @@ pub(super) fn assigned_endpoints(
     };
     let uses = origin.uses.into_iter().flat_map(NetworkUse::try_from);
     let attachments = origin.attachments.into_iter().flat_map(Attachment::try_from);
-    let (uses, attachments): (Vec<_>, Vec<_>) = (uses.collect(), attachments.collect());
+    let uses: Vec<_> = uses.collect();
+    let attachments: Vec<_> = attachments.collect();
     let short_name = if uses.is_empty() {
         None
     } else {
@@ -271,7 +272,8 @@ impl ContainerView {
             let gateway = gateway.map(|gateway| gateway.to_string()).unwrap_or_default();
             (address, length.parse::<u8>().unwrap_or(0), gateway)
         };
-        let ((v4, v4_length, v4_gateway), (v6, v6_length, v6_gateway)) = (of_family(false), of_family(true));
+        let (v4, v4_length, v4_gateway) = of_family(false);
+        let (v6, v6_length, v6_gateway) = of_family(true);
         let chosen_mac = endpoint.settings.mac_address.map(|mac| mac.to_string());
         let mac = match self.phase {
             Phase::Created => chosen_mac,

@@ -138,7 +138,8 @@ fn describe(spec: &ContainerSpec) -> Value {
 }
 
 fn describe_mounts(spec: &ContainerSpec) -> Value {
-    let (mut mounts, mut tmpfs) = (Vec::new(), Map::new());
+    let mut mounts = Vec::new();
+    let mut tmpfs = Map::new();
     for entry in &spec.mounts {
         match entry.source.tmpfs_options() {
             Some(options) => tmpfs.extend([(entry.target.clone(), options.into())]),

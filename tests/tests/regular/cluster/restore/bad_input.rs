@@ -28,7 +28,8 @@ fn expect_no_cluster(host: &Host) -> Result<()> {
 
 #[test]
 fn bad_input_changes_nothing() -> Result<()> {
-    let (lan, shared) = (Lan::new()?, Shared::new()?);
+    let lan = Lan::new()?;
+    let shared = Shared::new()?;
     let options = HostOptions {
         disk: Some("64m"),
         ..HostOptions::default()
@@ -66,7 +67,8 @@ fn bad_input_changes_nothing() -> Result<()> {
         fs::write(shared.path("bad.backup"), content)?;
         expect_error(shared.shoal(&host, "cluster restore $DIR/bad.backup"), expected)?;
     }
-    let (file, wrong) = (shared.path("prod.backup"), shared.path("bad.backup"));
+    let file = shared.path("prod.backup");
+    let wrong = shared.path("bad.backup");
     expect_error(
         shoal(&host, &format!("cluster restore {file} --password-file {wrong}")),
         "password is wrong",
@@ -84,7 +86,8 @@ fn bad_input_changes_nothing() -> Result<()> {
 
 #[test]
 fn a_killed_restore_leaves_no_cluster_or_the_whole_one() -> Result<()> {
-    let (lan, shared) = (Lan::new()?, Shared::new()?);
+    let lan = Lan::new()?;
+    let shared = Shared::new()?;
     destroy([backed_up(&lan, &shared, HostOptions::default())?])?;
     let mut host = shared.host(&lan, "new")?;
     for point in ["1-unpacked", "2-staged", "3-images-loaded", "4-committed"] {

@@ -7,7 +7,8 @@ use std::{collections::BTreeSet, fs};
 
 #[test]
 fn a_new_cluster_neither_supersedes_nor_expires_the_backups_of_an_earlier_one() -> Result<()> {
-    let (lan, shared) = (Lan::new()?, Shared::new()?);
+    let lan = Lan::new()?;
+    let shared = Shared::new()?;
     let old = shared.host(&lan, "old")?;
     shoal(&old, "cluster init")?;
     shared.shoal(&old, "backup store create far $DIR/store")?;
@@ -49,7 +50,8 @@ fn a_new_cluster_neither_supersedes_nor_expires_the_backups_of_an_earlier_one() 
 
 #[test]
 fn a_backup_uploads_a_damaged_image_again() -> Result<()> {
-    let (lan, shared) = (Lan::new()?, Shared::new()?);
+    let lan = Lan::new()?;
+    let shared = Shared::new()?;
     let host = shared.host(&lan, "one")?;
     host.load_busybox()?;
     shoal(&host, "cluster init")?;

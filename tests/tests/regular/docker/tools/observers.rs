@@ -81,7 +81,8 @@ fn read_log_and_stats(host: &Host, id: &str) -> Result<()> {
     ensure!(line.ends_with("Z ready\n"), "{line}");
     // Dozzle computes the CPU load from each sample and the copy of its predecessor.
     let mut stats = ResponseStream::open(host, &format!("/containers/{id}/stats?stream=1"))?;
-    let (first, second) = (stats.json()?, stats.json()?);
+    let first = stats.json()?;
+    let second = stats.json()?;
     ensure!(
         second["precpu_stats"] == first["cpu_stats"],
         "{first:#} {second:#}"

@@ -26,7 +26,8 @@ pub(super) fn replay(host: &Host) -> Result<()> {
     stop_and_remove(host, &id)?;
     let new = inspect(host, &recreate(host, &old)?)?;
     for pointer in ["/Name", "/HostConfig", "/Mounts", "/NetworkSettings/Ports"] {
-        let (before, after) = (old.pointer(pointer), new.pointer(pointer));
+        let before = old.pointer(pointer);
+        let after = new.pointer(pointer);
         ensure!(before == after, "{pointer}: {before:?} became {after:?}");
     }
     let script = "cat /version /data/hook; ping -c1 www >/dev/null";

@@ -129,7 +129,8 @@ impl Operator<'_> {
 
     /// Requests the page through every node, until all replicas have responded.
     fn sample(&self, service: &Service, pages: &mut Vec<(Page, Period)>) -> Result<()> {
-        let (nodes, mut tasks) = (self.testbed.powered(), BTreeSet::new());
+        let nodes = self.testbed.powered();
+        let mut tasks = BTreeSet::new();
         for node in nodes.iter().cycle().take(MAX_SAMPLES) {
             if service.replicas == 0 || (pages.len() >= nodes.len() && tasks.len() >= service.replicas) {
                 break;
@@ -309,10 +310,8 @@ impl Operator<'_> {
     /// Returns the numbers in one file of a backup, or `None` if it has expired meanwhile.
     fn read_backup(&mut self, volume: &str, id: &str, file: &str) -> Result<Option<Records>> {
         self.copies += 1;
-        let (copy, node) = (
-            format!("copy{}", self.copies),
-            NODES[self.testbed.active_after(self.copies % NODES.len())],
-        );
+        let copy = format!("copy{}", self.copies);
+        let node = NODES[self.testbed.active_after(self.copies % NODES.len())];
         let restore = format!("volume restore {volume} --backup {id} --as {copy} --node {node}");
         let outcome = self.run_on_volume(Role::Admin, &restore)?;
         if !outcome.has_succeeded {

@@ -226,7 +226,8 @@ impl Model {
 
     /// Checks that the database has the newest migration.
     pub(super) fn check_migrated(&self, page: &Page) -> Result<()> {
-        let (due, found) = (self.due_migration, &page.migrations);
+        let due = self.due_migration;
+        let found = &page.migrations;
         ensure!(
             due.is_none_or(|due| found.contains(&due)),
             "expected migration {due:?}, found {found:?}"
@@ -339,7 +340,8 @@ mod tests {
 
     #[test]
     fn a_bad_release_neither_succeeds_nor_stays_nor_returns() -> Result<()> {
-        let (mut model, mut bad) = (deployed()?, release(3));
+        let mut model = deployed()?;
+        let mut bad = release(3);
         bad.broken = Some("web");
         assert!(model.deploy(&bad, 3, true).is_err());
         model.deploy(&bad, 3, false)?;

@@ -299,7 +299,8 @@ impl<'a> Operator<'a> {
             .testbed
             .run(role, &format!("service scale {name}={replicas}"))?;
         // The command also fails if it has changed the count, but a new replica has to wait.
-        let (rows, count) = (self.testbed.list("service ls")?, format!("/{replicas}"));
+        let rows = self.testbed.list("service ls")?;
+        let count = format!("/{replicas}");
         let mut rows = rows.iter().filter(|row| text(row, "Name") == name);
         if outcome.has_succeeded || rows.any(|row| text(row, "Replicas").contains(&count)) {
             self.model.expected.service_mut(service)?.replicas = replicas;
@@ -349,7 +350,8 @@ impl<'a> Operator<'a> {
     }
 
     fn back_up(&mut self, role: Role, name: &str, consistency: &str) -> Result<Outcome> {
-        let ((service, volume), start) = (self.with_volume(name)?, SystemTime::now());
+        let (service, volume) = self.with_volume(name)?;
+        let start = SystemTime::now();
         let outcome = self.run_on_volume(
             role,
             &format!("volume backup --consistency {consistency} {volume}"),
@@ -432,7 +434,8 @@ impl<'a> Operator<'a> {
     }
 
     fn expect_volume_on(&self, volume: &str, node: usize) -> Result<()> {
-        let (expected, found) = (NODES[node], NODES[self.volume_node(volume)?]);
+        let expected = NODES[node];
+        let found = NODES[self.volume_node(volume)?];
         ensure!(
             found == expected,
             "expected {volume} on {expected}, found it on {found}"
@@ -453,10 +456,8 @@ impl<'a> Operator<'a> {
     /// Drains a node instead of the one that is drained.
     fn drain(&mut self, role: Role, service: &str, moves_volumes: bool) -> Result<Outcome> {
         self.activate()?;
-        let (node, flag) = (
-            self.node_of(service)?,
-            if moves_volumes { "--move-volumes" } else { "" },
-        );
+        let node = self.node_of(service)?;
+        let flag = if moves_volumes { "--move-volumes" } else { "" };
         let outcome = self.run_on_volume(
             role,
             &format!("node update --availability drain {flag} {}", NODES[node]),
@@ -519,7 +520,8 @@ impl<'a> Operator<'a> {
     fn break_node(&mut self, service: &str, fault: Fault) -> Result<Outcome> {
         self.repair()?;
         let node = self.node_of(service)?;
-        let (host, name) = (&self.testbed.hosts[node], NODES[node]);
+        let host = &self.testbed.hosts[node];
+        let name = NODES[node];
         let (kind, impairment) = match fault {
             Fault::DataPath => ("data-path-dead", Impairment::DeadDataPath),
             Fault::FullDisk => ("disk-full", Impairment::Disk),

@@ -91,7 +91,8 @@ impl Operator<'_> {
 
     /// Connects a task on another node, if there is one, to each service that has its records on `node`.
     fn connect_to_services_on(&self, node: usize) -> Result<Vec<ClientConnection>> {
-        let (mut servers, mut client) = (Vec::new(), None);
+        let mut servers = Vec::new();
+        let mut client = None;
         for service in self.model.settled_services() {
             for (task, task_node) in self.running_tasks(service.name)? {
                 if task_node != node {
@@ -121,7 +122,8 @@ impl Operator<'_> {
 
     /// Checks that a connection works, unless its client has been replaced.
     fn check_connection(&mut self, held: ClientConnection) -> Result<()> {
-        let (task, server) = (&held.client_task, held.server);
+        let task = &held.client_task;
+        let server = held.server;
         for service in &self.model.expected.services {
             if self.running_tasks(service.name)?.iter().any(|(id, _)| id == task) {
                 self.kept_connections += 1;

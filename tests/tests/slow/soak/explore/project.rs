@@ -222,7 +222,8 @@ impl Service {
     }
 
     fn compose(&self, project: &Project) -> Value {
-        let (name, host) = (self.name, format!("{}.{STACK}.test", self.compose_name()));
+        let name = self.name;
+        let host = format!("{}.{STACK}.test", self.compose_name());
         let mut volumes = vec![
             "./app:/app:ro".to_owned(),
             match self.bind {

@@ -88,7 +88,8 @@ impl Ledger {
     }
 
     fn check_epoch(&self, epoch: &Epoch, found: &Records, period: Period) -> Result<()> {
-        let (mut required, mut allowed) = (epoch.restored.clone(), &epoch.restored | &self.unacknowledged);
+        let mut required = epoch.restored.clone();
+        let mut allowed = &epoch.restored | &self.unacknowledged;
         let newest = found.last().copied().unwrap_or(0);
         for (number, write) in &epoch.acknowledged {
             // A later record proves that the instant followed this write.
@@ -99,7 +100,8 @@ impl Ledger {
                 allowed.insert(*number);
             }
         }
-        let (lost, extra) = (&required - found, found - &allowed);
+        let lost = &required - found;
+        let extra = found - &allowed;
         ensure!(
             lost.is_empty() || extra.is_empty(),
             "the records {extra:?} exist instead of the acknowledged records {lost:?}"
@@ -139,7 +141,8 @@ mod tests {
 
     #[test]
     fn only_unacknowledged_records_are_optional() {
-        let (ledger, now) = (ledger(), period(50, 51));
+        let ledger = ledger();
+        let now = period(50, 51);
         assert_eq!(finding(&ledger, &[1, 2, 4], now), "");
         assert_eq!(finding(&ledger, &[1, 2, 3, 4], now), "");
         assert!(finding(&ledger, &[1, 2, 3], now).ends_with("lost: {4}"));

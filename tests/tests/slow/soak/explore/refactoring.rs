@@ -116,11 +116,9 @@ fn run_round(testbed: &Testbed, seed: u64) -> Result<()> {
 
 impl Refactorer<'_> {
     fn perform(&mut self, layout: Layout, course: Course) -> Result<Outcome> {
-        let (flags, node, read) = (
-            pick(&mut self.dice, &["", "--force"]),
-            pick(&mut self.dice, &NODES),
-            1 + self.dice.roll(2),
-        );
+        let flags = pick(&mut self.dice, &["", "--force"]);
+        let node = pick(&mut self.dice, &NODES);
+        let read = 1 + self.dice.roll(2);
         if matches!(course, Course::AfterDown | Course::AfterDownAndDrain) {
             self.must("stack rm --detach=false shop")?;
         }
@@ -264,10 +262,8 @@ impl Refactorer<'_> {
     /// Compares the cluster with the model, and adds a record to each mount. After a loss, the model learns the records anew.
     fn check(&mut self, has_loss: bool) -> Result<()> {
         for (index, mount) in self.deployed.mounts.iter().enumerate() {
-            let (service, file) = (
-                format!("shop_{}", mount.service),
-                format!("{}/records", mount.target),
-            );
+            let service = format!("shop_{}", mount.service);
+            let file = format!("{}/records", mount.target);
             let version = until("a task", RECOVERY_TIMEOUT, || self.exec(&service, "cat /version"))?;
             ensure!(
                 version == self.deployed.version.to_string(),

@@ -275,7 +275,8 @@ impl fmt::Display for Step {
 pub(super) fn generate(dice: &mut Dice, project: &Project, count: usize) -> Vec<Step> {
     let weighted = ACTIONS.map(|(action, _, target, weight)| repeat_n((action, target), weight));
     let weighted: Vec<_> = weighted.into_iter().flatten().collect();
-    let (mut is_degraded, mut backed_up) = (false, BTreeSet::new());
+    let mut is_degraded = false;
+    let mut backed_up = BTreeSet::new();
     let mut steps = Vec::new();
     for _ in 0..count {
         let (mut action, mut target) = pick(dice, &weighted);
@@ -356,7 +357,8 @@ fn parse_step(line: &str, project: &Project) -> Result<Step> {
     let role = words
         .next_if_eq(&"operator")
         .map_or(Role::Admin, |_| Role::Operator);
-    let (name, service) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let name = words.next().unwrap_or_default();
+    let service = words.next().unwrap_or_default();
     ensure!(
         words.next().is_none(),
         "expected [operator] ACTION [SERVICE] [with DISRUPTION]"

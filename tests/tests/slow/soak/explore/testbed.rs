@@ -90,10 +90,8 @@ impl RunningCommand {
             self.process.0.try_wait()?.context("it hangs")
         });
         let line = &self.line;
-        let (stdout, stderr) = (
-            fs::read_to_string(&self.stdout)?,
-            fs::read_to_string(&self.stderr)?,
-        );
+        let stdout = fs::read_to_string(&self.stdout)?;
+        let stderr = fs::read_to_string(&self.stderr)?;
         let status = status.with_context(|| format!("shoal {line}\n{stdout}{stderr}"))?;
         let needs_force = status.code() == Some(2) && stderr.contains("give --force");
         let is_refusal = needs_force || (status.code() == Some(1) && !stderr.trim().is_empty());
@@ -228,10 +226,8 @@ impl Testbed {
             .into_iter()
             .chain(line.split_whitespace())
             .collect();
-        let (stdout, stderr) = (
-            NamedTempFile::new_in(self.client.dir())?,
-            NamedTempFile::new_in(self.client.dir())?,
-        );
+        let stdout = NamedTempFile::new_in(self.client.dir())?;
+        let stderr = NamedTempFile::new_in(self.client.dir())?;
         let mut command = self.client.shoal_command(&args);
         command.stdout(stdout.reopen()?).stderr(stderr.reopen()?);
         Ok(RunningCommand {

@@ -230,7 +230,8 @@ impl Operator<'_> {
 
     /// Checks what the visitors have seen, and describes their longest lapses.
     pub(super) fn check_visitors(&self) -> Result<String> {
-        let (mut silent, mut explained) = (Duration::ZERO, Duration::ZERO);
+        let mut silent = Duration::ZERO;
+        let mut explained = Duration::ZERO;
         for visitor in self.visitors.values() {
             let longest = visitor.check()?;
             (silent, explained) = (silent.max(longest.0), explained.max(longest.1));
@@ -243,7 +244,8 @@ impl Operator<'_> {
     /// Closes the stack's routes and opens them again. Each command's success must hold on every node at once.
     pub(super) fn maintain(&mut self, role: Role) -> Result<Outcome> {
         self.repair()?;
-        let (testbed, mut outcome) = (&*self.testbed, Outcome::done());
+        let testbed = &*self.testbed;
+        let mut outcome = Outcome::done();
         let service = self.model.expected.compose_name(DATABASE);
         for (verb, is_closed) in [("on", true), ("off", false)] {
             outcome = testbed.run(role, &format!("stack maintenance {verb} {STACK}"))?;

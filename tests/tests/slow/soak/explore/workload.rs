@@ -209,7 +209,8 @@ impl Shared {
     fn write(&self, net: &Netns, address: &str) {
         let _turn = lock(&self.turn);
         let service = lock(&self.service).clone();
-        let (start, number) = (SystemTime::now(), lock(&self.ledger).begin_write());
+        let start = SystemTime::now();
+        let number = lock(&self.ledger).begin_write();
         let response = request(
             net,
             address,
@@ -247,7 +248,8 @@ impl HeldConnection {
         let mut stream = net.connect(&SocketAddr::new(address, ECHO_PORT).to_string())?;
         echo_over(&mut stream, "ping")?;
         stream.set_read_timeout(Some(ECHO_TIMEOUT))?;
-        let ((stop, stopped), (report, echoes)) = (mpsc::channel(), mpsc::channel());
+        let (stop, stopped) = mpsc::channel();
+        let (report, echoes) = mpsc::channel();
         let connection = Self {
             stream: stream.try_clone()?,
             echoes,

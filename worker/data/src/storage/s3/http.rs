@@ -98,7 +98,8 @@ impl Refusal {
 
     async fn read(response: HttpResponse) -> Result<Self, HttpError> {
         let (head, body) = response.into_parts();
-        let (mut chunks, mut body) = (body.bytes_stream(), Vec::new());
+        let mut chunks = body.bytes_stream();
+        let mut body = Vec::new();
         while body.len() < MAX_ERROR_BYTES
             && let Some(chunk) = chunks.next().await
         {

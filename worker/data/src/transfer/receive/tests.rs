@@ -106,7 +106,8 @@ fn valid_stream() -> Vec<u8> {
 
 #[test]
 fn only_a_complete_stream_leaves_a_directory() {
-    let (sandbox, stream) = (Sandbox::new(), valid_stream());
+    let sandbox = Sandbox::new();
+    let stream = valid_stream();
     for length in 0..stream.len() {
         let result = receive_from(&[sandbox.target()], &mut &stream[..length], &mut Vec::new());
         assert!(matches!(result, Err(Error::StreamCut(_))), "{length}: {result:?}");
@@ -147,7 +148,8 @@ proptest! {
 
     #[test]
     fn corrupted_streams_change_nothing_outside(edits in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4)) {
-        let (sandbox, mut stream) = (Sandbox::new(), valid_stream());
+        let sandbox = Sandbox::new();
+let mut stream = valid_stream();
         let before = sandbox.surroundings();
         for (index, byte) in edits {
             *index.get_mut(&mut stream) = byte;

@@ -150,8 +150,10 @@ impl Listing {
             .map(|(entry, state)| (entry.stamp.inode, (entry, state)))
             .collect();
         for &index in missing {
-            let (entry, state) = (&self.entries[index], &mut self.states[index]);
-            let (path, mut source) = (entry.path.clone(), None);
+            let entry = &self.entries[index];
+            let state = &mut self.states[index];
+            let path = entry.path.clone();
+            let mut source = None;
             let operation = if let Some(first) = &state.link {
                 Operation::LinkTo(first.into())
             } else if let Some((from, old_state)) = entry

@@ -20,7 +20,9 @@ fn services() -> NetworkTables {
 /// slots and host names.
 fn stage(number: u32, stage: u8) -> TablesDiff {
     let mut sketch = TablesBuilder::new();
-    let (of, slot, on) = (number % 2, number % 3, node(u64::from(number / 4 % 2 + 1)));
+    let of = number % 2;
+    let slot = number % 3;
+    let on = node(u64::from(number / 4 % 2 + 1));
     sketch.service(of, "any", &[NET], &[]);
     if stage > 0 {
         sketch.named(number, of, slot, on.clone(), "shared").stopping = stage == 3;
@@ -28,7 +30,8 @@ fn stage(number: u32, stage: u8) -> TablesDiff {
     if stage > 1 {
         sketch.endpoint(number, of, Slot::Replica(slot), on, stage == 3);
     }
-    let (mut tables, id) = (sketch.tables(), task(number));
+    let mut tables = sketch.tables();
+    let id = task(number);
     TablesDiff {
         endpoints: [(id.clone(), tables.endpoints.remove(&id))].into(),
         places: [(id.clone(), tables.places.remove(&id))].into(),

@@ -8,7 +8,8 @@ fn resolve(translation: &Translation, name: &str) -> Vec<u8> {
 }
 
 fn resolve_as(translation: &Translation, asking_task: u32, name: &str) -> Vec<u8> {
-    let (tables, attachments) = (translation.tables(), [attachment(NET, 1)]);
+    let tables = translation.tables();
+    let attachments = [attachment(NET, 1)];
     let mut scopes = translation.first_names((&task(asking_task), &service(1)), &attachments);
     scopes.push(network(NET).as_str().parse().unwrap());
     scopes.extend(translation.last_names(&service(1), &attachments));

@@ -30,7 +30,8 @@ fn rename(old: &mut AssignedTask, new: &mut AssignedTask) {
 async fn hand_over(dir: &std::path::Path, edit: Edit) -> Rig {
     let mut rig = Rig::start(dir, Arc::default(), "a").await;
     rig.fake.state.lock().unwrap().stops_slowly = true;
-    let (mut old, mut new) = (database(1), database(2));
+    let mut old = database(1);
+    let mut new = database(2);
     rig.send(vec![old.clone()]).await;
     rig.until_state(1, TaskState::Running).await;
     old.desired = DesiredState::Shutdown;
@@ -93,10 +94,8 @@ async fn declared_sharers_and_tasks_with_other_data_do_not_wait() {
 
 #[tokio::test]
 async fn an_admitted_container_blocks_others_before_it_has_started() {
-    let (runtime, gate) = (
-        FakeRuntime::default(),
-        crate::data::writers::WriterGate::default(),
-    );
+    let runtime = FakeRuntime::default();
+    let gate = crate::data::writers::WriterGate::default();
     for number in [1, 2] {
         runtime
             .create(&container(number), &database(number), 0)

@@ -58,7 +58,8 @@ pub(crate) async fn measure(session: &mut Session) -> Outcome<()> {
 
 /// Replaces the oldest task in the four updates that a manager would send.
 async fn replace(session: &mut Session, tasks: &mut Range<u16>, waits: bool) -> Outcome<()> {
-    let (old, new) = (tasks.start, tasks.end);
+    let old = tasks.start;
+    let new = tasks.end;
     for (number, stage) in [
         (new, Stage::Starting),
         (old, Stage::Draining),

@@ -78,14 +78,14 @@ fn main() -> Outcome<()> {
 }
 
 async fn run_workers(count: u16, token: &str, manager: &str) -> Outcome<()> {
-    let (totals, joins) = (
-        SharedTotals::default(),
-        Arc::new(Semaphore::new(CONCURRENT_JOINS)),
-    );
+    let totals = SharedTotals::default();
+    let joins = Arc::new(Semaphore::new(CONCURRENT_JOINS));
     let mut workers: JoinSet<Outcome<()>> = JoinSet::new();
     for number in 1..=count {
-        let (totals, joins) = (totals.clone(), Arc::clone(&joins));
-        let (token, manager) = (token.to_owned(), manager.to_owned());
+        let totals = totals.clone();
+        let joins = Arc::clone(&joins);
+        let token = token.to_owned();
+        let manager = manager.to_owned();
         workers.spawn(async move {
             let permit = joins.acquire_owned().await?;
             Worker::join(number, &token, manager, totals)
@@ -113,7 +113,8 @@ async fn run_writes(socket: String) -> Outcome<()> {
     });
     let endpoint = Endpoint::from_static("http://shoald.local");
     let client = PayloadsClient::new(endpoint.connect_with_connector(connector).await?);
-    let (mut input, mut ticks) = (BufReader::new(stdin()).lines(), interval(WRITE_INTERVAL));
+    let mut input = BufReader::new(stdin()).lines();
+    let mut ticks = interval(WRITE_INTERVAL);
     let mut writes = JoinSet::new();
     // As with the CLI's writes, the request ID lets a follower send one again if its connection to the leader breaks.
     let mut ids = IdGen::new(rand::random());
@@ -132,7 +133,8 @@ async fn run_writes(socket: String) -> Outcome<()> {
             content: b"small".to_vec(),
             request_id: RequestId::mint_at(&mut ids, WallTime(worker::wall_now())).to_string(),
         };
-        let (mut client, start) = (client.clone(), Instant::now());
+        let mut client = client.clone();
+        let start = Instant::now();
         writes.spawn(async move { client.create_payload(request).await.map(|_| start.elapsed()) });
     }
     for time in writes.join_all().await {

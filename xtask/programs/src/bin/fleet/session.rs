@@ -90,7 +90,8 @@ impl Session {
                 self.in_flight = worker.tasks.reports();
                 self.sequence += 1;
                 self.sent_at = Instant::now();
-                let (sequence, reports) = (self.sequence, self.in_flight.clone());
+                let sequence = self.sequence;
+                let reports = self.in_flight.clone();
                 self.send(Up::Reports(v1::Reports { sequence, reports })).await?;
             }
         }

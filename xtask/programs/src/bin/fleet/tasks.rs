@@ -81,7 +81,8 @@ impl Tasks {
             .states
             .values()
             .filter(|(_, state)| *state == TaskState::Running);
-        let (assigned, running) = (self.states.len(), running.count());
+        let assigned = self.states.len();
+        let running = running.count();
         let mut totals = self.totals.lock();
         totals.assigned = totals.assigned + assigned - self.counted.0;
         totals.running = totals.running + running - self.counted.1;

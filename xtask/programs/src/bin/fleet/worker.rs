@@ -115,7 +115,8 @@ impl Worker {
             let mut containers = ContainersClient::new(channel());
             tokio::spawn(async move { containers.resume_containers(v1::ResumeContainersRequest {}).await });
         }
-        let (managers, contact) = (self.managers.clone(), session.contact());
+        let managers = self.managers.clone();
+        let contact = session.contact();
         tokio::select! {
             ended = session.run(self) => ended,
             ended = follow_changes(channel()) => ended,

@@ -84,7 +84,8 @@ impl Runc {
 
     /// Runs one container and returns the time from mounting its root file system to unmounting it.
     pub(crate) fn run(&self, mode: RunMode) -> Result<Duration, Box<dyn Error>> {
-        let (upper, work) = (self.bundle.join("upper"), self.bundle.join("work"));
+        let upper = self.bundle.join("upper");
+        let work = self.bundle.join("work");
         let root = self.bundle.join("rootfs");
         let started = Instant::now();
         fs::create_dir(&upper)?;
@@ -118,7 +119,8 @@ impl Runc {
 
     fn run_steps(&self) -> Result<(), Box<dyn Error>> {
         let pid_file = self.bundle.join("pid");
-        let (bundle, file) = (self.bundle.display().to_string(), pid_file.display().to_string());
+        let bundle = self.bundle.display().to_string();
+        let file = pid_file.display().to_string();
         self.runc(&["create", "--bundle", &bundle, "--pid-file", &file, "c"])?;
         self.runc(&["start", "c"])?;
         let pid = fs::read_to_string(&pid_file)?.trim().parse()?;

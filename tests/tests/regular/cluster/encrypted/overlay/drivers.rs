@@ -201,7 +201,8 @@ fn sctp_arrives(client: &Netns, task: &Netns) -> Result<()> {
     ];
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let open = || socket_with(AddressFamily::INET, SocketType::RAW, flags, Some(ipproto::SCTP));
-    let (from, to) = (client.inside(open)??, task.inside(open)??);
+    let from = client.inside(open)??;
+    let to = task.inside(open)??;
     let host = SocketAddr::new(HOSTS[0].parse()?, 0);
     sendto(&from, &INIT, SendFlags::empty(), &host)?;
     let mut packet = [0; 128];

@@ -142,7 +142,8 @@ fn mount_packages(host: &Host) -> Result<()> {
         .context("run `cargo xtask firewalls`")?;
     host.run("mount", "-t tmpfs log /var/log")?;
     for dir in ["usr", "etc", "opt", "var/lib"] {
-        let (upper, work) = (format!("/run/upper/{dir}"), format!("/run/work/{dir}"));
+        let upper = format!("/run/upper/{dir}");
+        let work = format!("/run/work/{dir}");
         host.run("mkdir", &format!("-p {upper} {work}"))?;
         let lower = match packages.join(dir) {
             files if files.exists() => format!("{}:/{dir}", files.display()),

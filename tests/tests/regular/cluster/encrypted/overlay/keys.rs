@@ -39,7 +39,8 @@ fn day_old_key_is_rotated() -> Result<()> {
 fn commands_survive_a_manager_that_stalls() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let (manager, worker) = (&hosts[0], &hosts[1]);
+    let manager = &hosts[0];
+    let worker = &hosts[1];
     manager.create_web("web", &["--constraint", "node.hostname==two"])?;
     let context = worker.dir().join("context.toml");
     fs::write(&context, manager.shoal(&["cluster", "client-cert"])?)?;
@@ -63,7 +64,8 @@ fn commands_survive_a_manager_that_stalls() -> Result<()> {
     let next_key = worker.external_path(&worker.state_dir().join("worker/wireguard.next"));
     until("the next key", WAIT_TIMEOUT, || Ok(fs::metadata(&next_key)?))?;
 
-    let (before, pid) = (connections(worker)?, manager.daemon_pid()?.to_string());
+    let before = connections(worker)?;
+    let pid = manager.daemon_pid()?.to_string();
     manager.signal("-STOP", &pid)?;
     let stalled = until("the worker to abandon its session", WAIT_TIMEOUT, || {
         ensure!(!connections(worker)?.is_subset(&before));

@@ -63,7 +63,8 @@ fn node_with_clock_a_day_behind_reconnects_within_5_seconds() -> Result<()> {
 
 /// Wraps `shoal-net` to use the fake clock, whose environment variables the daemon does not pass on.
 fn share_clock_with_shoal_net(host: &mut Host) -> Result<()> {
-    let (installed, real) = (host.reinstall()?.join("shoal-net"), host.dir().join("shoal-net"));
+    let installed = host.reinstall()?.join("shoal-net");
+    let real = host.dir().join("shoal-net");
     std::fs::rename(&installed, &real)?;
     let command = host.command("env");
     let variables = command

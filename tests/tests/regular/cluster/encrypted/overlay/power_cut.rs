@@ -15,7 +15,8 @@ fn tasks_return_with_their_names_and_addresses_without_a_manager() -> Result<()>
     let flags = ["--constraint", "node.hostname!=late", "-p", "8080:80"];
     let tasks = deploy(&hosts, "web", &[], &flags)?;
     wait_all_reachable(&tasks, "web")?;
-    let (before, ids) = (addresses_and_names(&tasks)?, hosts[0].running("web", 3)?);
+    let before = addresses_and_names(&tasks)?;
+    let ids = hosts[0].running("web", 3)?;
     drop(tasks);
 
     // Power off the managers first, so that they see no task exit.

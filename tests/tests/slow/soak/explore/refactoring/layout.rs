@@ -72,7 +72,8 @@ impl Layout {
 
     /// Applies an edit to a random mount or its service. New names end with the version.
     pub(super) fn edit(&mut self, edit: Edit, dice: &mut Dice) {
-        let (index, version) = (dice.roll(self.mounts.len()), self.version);
+        let index = dice.roll(self.mounts.len());
+        let version = self.version;
         let service = self.mounts[index].service.clone();
         match edit {
             Edit::RenameService => self.reassign(&service, &format!("service{version}")),
@@ -149,7 +150,8 @@ impl Layout {
 
     /// Returns a second stack that reads each named volume at `/INDEX`, and keeps one backup.
     pub(super) fn reader(&self, count: usize) -> Value {
-        let (mut file, mut mounts) = (stack("archive", 1), Vec::new());
+        let mut file = stack("archive", 1);
+        let mut mounts = Vec::new();
         for (index, name) in self.volumes().take(count) {
             mounts.push(format!("{name}:/{index}:ro"));
             file["volumes"][name] = json!({"external": true});
