@@ -122,18 +122,20 @@ impl Logs {
         if !tokio::fs::try_exists(&directory).await.unwrap_or(false) {
             return Err(LogError::NotFound(id));
         }
-        let watch = match query.follow {
-            true => Some(DirWatch::new(&directory).map_err(|source| LogError::Read {
+        let watch = if query.follow {
+            Some(DirWatch::new(&directory).map_err(|source| LogError::Read {
                 path: directory.clone(),
                 source,
-            })?),
-            false => None,
+            })?)
+        } else {
+            None
         };
         let skipper = skip::Skipper::new(&query.filter);
         // Without a filter, find the tail by scanning backwards, so that the log's length does not matter.
-        let (from_end, line_filter) = match query.filter.is_empty() {
-            true => (query.tail, LineFilter::default()),
-            false => (None, LineFilter::new(query.filter, query.tail)),
+        let (from_end, line_filter) = if query.filter.is_empty() {
+            (query.tail, LineFilter::default())
+        } else {
+            (None, LineFilter::new(query.filter, query.tail))
         };
         let opened = blocking(&directory, move |directory| {
             let mut reader = Reader::open(directory, id.as_str(), from_end, query.since)?;

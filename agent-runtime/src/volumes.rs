@@ -460,9 +460,10 @@ impl Shared {
                 text
             }
         };
-        let mountpoint = match record.driver.is_empty() {
-            true => Some(self.dir.join(name).join("_data")),
-            false => record.mount.and_then(|mount| mount.live.and(mount.path)),
+        let mountpoint = if record.driver.is_empty() {
+            Some(self.dir.join(name).join("_data"))
+        } else {
+            record.mount.and_then(|mount| mount.live.and(mount.path))
         };
         Volume {
             name: name.to_owned(),
@@ -564,11 +565,12 @@ impl Shared {
     }
 
     fn check_not_kept(&self, name: &str) -> Result<(), VolumeError> {
-        match self.dir.join(name).join(KEEP_MARKER).exists() {
-            true => Err(VolumeError::Kept {
+        if self.dir.join(name).join(KEEP_MARKER).exists() {
+            Err(VolumeError::Kept {
                 name: name.to_owned(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

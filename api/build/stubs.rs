@@ -59,16 +59,18 @@ fn client_method(service: &Service, method: &Method) -> String {
     let path = path(service, method);
     let input = rust_type(&method.input_type);
     let output = rust_type(&method.output_type);
-    let (parameter, request) = match method.client_streaming {
-        true => (
+    let (parameter, request) = if method.client_streaming {
+        (
             format!("IntoStreamingRequest<Message = {input}>"),
             "many(request.into_streaming_request())",
-        ),
-        false => (format!("IntoRequest<{input}>"), "one(request.into_request())"),
+        )
+    } else {
+        (format!("IntoRequest<{input}>"), "one(request.into_request())")
     };
-    let (result, receive) = match method.server_streaming {
-        true => (format!("tonic::Streaming<{output}>"), "receive_many"),
-        false => (output.clone(), "receive_one"),
+    let (result, receive) = if method.server_streaming {
+        (format!("tonic::Streaming<{output}>"), "receive_many")
+    } else {
+        (output.clone(), "receive_one")
     };
     format!(
         "{docs}
@@ -177,9 +179,10 @@ fn path(service: &Service, method: &Method) -> String {
 
 /// Returns a message's type as seen from a stub's module, which is below the package's.
 fn rust_type(name: &str) -> String {
-    match name == "()" || name.starts_with("::") {
-        true => name.to_owned(),
-        false => format!("super::{name}"),
+    if name == "()" || name.starts_with("::") {
+        name.to_owned()
+    } else {
+        format!("super::{name}")
     }
 }
 

@@ -71,9 +71,12 @@ impl ConnectHistory {
     /// Returns the addresses in the order to try: the last connected one, the others as given, then the
     /// avoided ones.
     fn order(&self, addresses: &[String]) -> Vec<String> {
-        let rank = |address: &&String| match self.avoided.contains(*address) {
-            true => 2,
-            false => u8::from(self.last_connected.as_ref() != Some(*address)),
+        let rank = |address: &&String| {
+            if self.avoided.contains(*address) {
+                2
+            } else {
+                u8::from(self.last_connected.as_ref() != Some(*address))
+            }
         };
         let mut order: Vec<&String> = addresses.iter().collect();
         order.sort_by_key(rank);

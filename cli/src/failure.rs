@@ -93,9 +93,12 @@ pub(crate) fn report(error: &anyhow::Error) -> (Option<String>, u8) {
         return (None, *code);
     }
     let code = if error.is::<Usage>() { USAGE } else { 1 };
-    let mut causes = error.chain().map(|cause| match cause.is::<Hinted>() {
-        true => cause.to_string(),
-        false => one_line(&cause.to_string()),
+    let mut causes = error.chain().map(|cause| {
+        if cause.is::<Hinted>() {
+            cause.to_string()
+        } else {
+            one_line(&cause.to_string())
+        }
     });
     let mut text = causes.next().unwrap_or_default();
     for cause in causes {

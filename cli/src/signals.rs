@@ -24,9 +24,10 @@ impl TerminationSignals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hangup: match outlives_terminal() {
-                true => None,
-                false => Some(signal(SignalKind::hangup())?),
+            hangup: if outlives_terminal() {
+                None
+            } else {
+                Some(signal(SignalKind::hangup())?)
             },
         })
     }

@@ -157,9 +157,10 @@ pub(crate) fn is_empty(dir: &Path) -> io::Result<bool> {
 
 /// Fails if the directory has a manager's data.
 pub(crate) fn check_empty(dir: &Path) -> Result<(), BootstrapError> {
-    match is_empty(dir).map_err(io_error("read", dir))? {
-        true => Ok(()),
-        false => Err(BootstrapError::Occupied { path: dir.to_owned() }),
+    if is_empty(dir).map_err(io_error("read", dir))? {
+        Ok(())
+    } else {
+        Err(BootstrapError::Occupied { path: dir.to_owned() })
     }
 }
 

@@ -229,10 +229,11 @@ impl OpenedBackup {
         } else {
             let secret = hex::decode(&self.manifest.cluster_key.0).unwrap_or_default();
             let key = ClusterKey::from_secret(original.id.as_str(), &secret);
-            let cluster = match config.external_cas.is_empty() {
-                true => Cluster::clone(original),
-                false => restore::with_external_cas(original, config.external_cas.clone())
-                    .map_err(RestoreError::Rejected)?,
+            let cluster = if config.external_cas.is_empty() {
+                Cluster::clone(original)
+            } else {
+                restore::with_external_cas(original, config.external_cas.clone())
+                    .map_err(RestoreError::Rejected)?
             };
             (cluster, key.ok_or(ArchiveError::Damaged)?)
         };

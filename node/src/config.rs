@@ -349,10 +349,11 @@ fn parse_all<T: FromStr<Err = RegistrySettingError>>(
 }
 
 fn default_listen(dev: bool) -> SocketAddr {
-    match dev {
+    if dev {
         // A single-node cluster needs no well-known port, and an ephemeral one cannot conflict.
-        true => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
-        false => SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT),
+        SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0)
+    } else {
+        SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT)
     }
 }
 

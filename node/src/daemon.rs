@@ -140,10 +140,11 @@ fn bind_docker_sockets(
             Listen::ReadOnly(read_only.clone()),
         ),
     ] {
-        match is_enabled {
-            true => served.push(listen),
+        if is_enabled {
+            served.push(listen);
+        } else {
             // Ignore the error: the socket usually does not exist.
-            false => drop(std::fs::remove_file(path)),
+            drop(std::fs::remove_file(path));
         }
     }
     let remote = config.docker_api.listen;

@@ -247,9 +247,10 @@ impl Task {
         let tables = match self.transport {
             Transport::Plain => Arc::clone(tables),
             Transport::Mesh => Arc::new(Tables {
-                others: match same_nodes(&before.others, &tables.others) {
-                    true => self.protocol.others().clone(),
-                    false => tables.others.inside_mesh(),
+                others: if same_nodes(&before.others, &tables.others) {
+                    self.protocol.others().clone()
+                } else {
+                    tables.others.inside_mesh()
                 },
                 ..Tables::clone(tables)
             }),

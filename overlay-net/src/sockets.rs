@@ -138,9 +138,10 @@ impl SocketId {
     }
 
     fn address(&self, offset: usize) -> Option<IpAddr> {
-        Some(match self.0[0] == Family::V4.number() {
-            true => IpAddr::from(*self.0[offset..].first_chunk::<4>()?),
-            false => IpAddr::from(*self.0[offset..].first_chunk::<16>()?).to_canonical(),
+        Some(if self.0[0] == Family::V4.number() {
+            IpAddr::from(*self.0[offset..].first_chunk::<4>()?)
+        } else {
+            IpAddr::from(*self.0[offset..].first_chunk::<16>()?).to_canonical()
         })
     }
 

@@ -32,9 +32,10 @@ pub fn api_command(host: &Host, program: impl AsRef<OsStr>) -> Command {
 /// Returns the program installed by `cargo xtask clients`, or else the machine's own.
 pub fn client(path: &str, name: &str) -> PathBuf {
     let installed = clients().join(path);
-    match installed.exists() {
-        true => installed,
-        false => name.into(),
+    if installed.exists() {
+        installed
+    } else {
+        name.into()
     }
 }
 
@@ -45,9 +46,10 @@ pub fn clients() -> PathBuf {
 
 pub fn compose_program() -> PathBuf {
     let wheel = clients().join("compose/packages/compose/docker-compose");
-    match wheel.exists() {
-        true => wheel,
-        false => client("compose/conda/bin/docker-compose", "docker-compose"),
+    if wheel.exists() {
+        wheel
+    } else {
+        client("compose/conda/bin/docker-compose", "docker-compose")
     }
 }
 

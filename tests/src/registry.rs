@@ -66,12 +66,13 @@ impl Registry {
     fn start_as(host: &Host, is_private: bool, image: &str) -> Result<Self> {
         let users = host.dir().join("users");
         fs::write(&users, USERS)?;
-        let (auth, creds) = match is_private {
-            true => (
+        let (auth, creds) = if is_private {
+            (
                 format!("auth: {{htpasswd: {{realm: test, path: {}}}}}\n", users.display()),
                 format!("--dest-creds={USER}:{PASSWORD}"),
-            ),
-            false => (String::new(), String::new()),
+            )
+        } else {
+            (String::new(), String::new())
         };
         let config = host.dir().join("registry.yml");
         let root = host.dir().join("registry").display().to_string();

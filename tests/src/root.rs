@@ -39,12 +39,15 @@ impl RootFileSystem {
         command.arg("--bind").args([dir, dir]).arg("--");
         let disk = dir.join("disk");
         fs::create_dir(&disk)?;
-        let setup = disk_size.map(|size| match ext4 {
-            true => format!(
-                "mkfs.ext4 -q {0}.img {size} >/dev/null && mount -o loop {0}.img {0}",
-                disk.display()
-            ),
-            false => format!("mount -t tmpfs -o size={size} disk {}", disk.display()),
+        let setup = disk_size.map(|size| {
+            if ext4 {
+                format!(
+                    "mkfs.ext4 -q {0}.img {size} >/dev/null && mount -o loop {0}.img {0}",
+                    disk.display()
+                )
+            } else {
+                format!("mount -t tmpfs -o size={size} disk {}", disk.display())
+            }
         });
         Ok(Self {
             mounts: NamespaceHolder::start_with(&mut command, &setup.unwrap_or_default())?,

@@ -459,12 +459,12 @@ impl Images {
             let digest = registry.resolve(reference).await.map_err(failed)?;
             return Ok(ResolvedImage { digest, local: false });
         };
-        let current = match known.may_have_moved {
-            true => self
-                .refresh_tag(reference, credential)
+        let current = if known.may_have_moved {
+            self.refresh_tag(reference, credential)
                 .await
-                .unwrap_or_else(|| known.digest.clone()),
-            false => known.digest.clone(),
+                .unwrap_or_else(|| known.digest.clone())
+        } else {
+            known.digest.clone()
         };
         Ok(ResolvedImage {
             local: current == known.digest,

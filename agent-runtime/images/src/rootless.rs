@@ -30,17 +30,18 @@ pub fn is_rootless() -> bool {
 
 /// Returns the attributes that this daemon's overlay mounts use.
 pub fn overlay_xattrs() -> OverlayXattrs {
-    match is_rootless() {
-        true => OverlayXattrs {
+    if is_rootless() {
+        OverlayXattrs {
             opaque: "user.overlay.opaque",
             redirect: "user.overlay.redirect",
             metacopy: "user.overlay.metacopy",
-        },
-        false => OverlayXattrs {
+        }
+    } else {
+        OverlayXattrs {
             opaque: "trusted.overlay.opaque",
             redirect: "trusted.overlay.redirect",
             metacopy: "trusted.overlay.metacopy",
-        },
+        }
     }
 }
 

@@ -69,9 +69,10 @@ impl Binds {
             let index = index.ok_or_else(|| {
                 Failure::runtime(format_args!("nothing is mounted at {}", bind.target.display()))
             })?;
-            let source = match bind.layers.is_empty() {
-                true => Source::Tree(open_source(bind, &mounts[index], users)?),
-                false => Source::Image,
+            let source = if bind.layers.is_empty() {
+                Source::Tree(open_source(bind, &mounts[index], users)?)
+            } else {
+                Source::Image
             };
             Ok((bind.clone(), index, source))
         };
@@ -201,9 +202,10 @@ pub(crate) fn clone_source(mount: &Mount, subpath: Option<&Path>) -> Result<Owne
         })?;
     }
     let options = mount.options().as_deref().unwrap_or_default();
-    let tree = match options.iter().any(|option| option == "bind") {
-        true => open_tree(&opened, "", CLONE_MOUNT),
-        false => clone_tree(&opened),
+    let tree = if options.iter().any(|option| option == "bind") {
+        open_tree(&opened, "", CLONE_MOUNT)
+    } else {
+        clone_tree(&opened)
     };
     tree.context(format_args!("mounting {}", mount.destination().display()))
 }

@@ -14,9 +14,10 @@ use crate::failure::{Context, Failure};
 /// AppArmor profile changes immediately.
 pub(crate) fn set(process: &FinalProcess) -> Result<(), Failure> {
     if let Some(profile) = &process.apparmor {
-        let (name, verb) = match process.init {
-            true => ("current", "changeprofile"),
-            false => ("exec", "exec"),
+        let (name, verb) = if process.init {
+            ("current", "changeprofile")
+        } else {
+            ("exec", "exec")
         };
         let file = match open_attribute(&format!("self/attr/apparmor/{name}")) {
             // Per-module attribute directories exist only since Linux 5.1.

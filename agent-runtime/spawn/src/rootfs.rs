@@ -300,9 +300,10 @@ pub(crate) fn attach_cgroups(tree: &OwnedFd) -> Result<(), Failure> {
 fn stage_v1(cgroup: &Cgroup, writable: bool) -> Result<OwnedFd, Failure> {
     let stage = Path::new(layout::CGROUP_STAGE);
     let safe = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-    let flags = match writable {
-        true => MountFlags::BIND | safe,
-        false => MountFlags::BIND | MountFlags::RDONLY | safe,
+    let flags = if writable {
+        MountFlags::BIND | safe
+    } else {
+        MountFlags::BIND | MountFlags::RDONLY | safe
     };
     mount("tmpfs", stage, "tmpfs", safe, c"size=64k,mode=755").context("staging the cgroup mounts")?;
     for (hierarchy, dir) in cgroup.hierarchies.iter().zip(cgroup.directories()) {

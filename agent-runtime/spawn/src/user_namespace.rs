@@ -48,9 +48,10 @@ impl UserNamespace {
                 None => continue,
             };
             namespace.set_path(Some(format!("/proc/self/fd/{}", file.as_raw_fd()).into()));
-            match is_user {
-                true => user = Some(file),
-                false => joined.push(file),
+            if is_user {
+                user = Some(file);
+            } else {
+                joined.push(file);
             }
         }
         Ok(Self {
@@ -79,9 +80,10 @@ impl UserNamespace {
     pub(crate) fn apply_option(&self, mount: &Mount, tree: &OwnedFd) -> Result<(), Failure> {
         let kind = FileType::from_raw_mode(fstat(tree).context("reading a mount's source")?.st_mode);
         let is_requested = mount.options().iter().flatten().any(|option| option == IDMAP);
-        match is_requested && matches!(kind, FileType::Directory | FileType::RegularFile) {
-            true => self.idmap(tree, mount.destination()),
-            false => Ok(()),
+        if is_requested && matches!(kind, FileType::Directory | FileType::RegularFile) {
+            self.idmap(tree, mount.destination())
+        } else {
+            Ok(())
         }
     }
 

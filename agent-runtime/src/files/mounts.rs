@@ -102,15 +102,16 @@ fn open_mount_point(root: &OwnedFd, path: &Path, is_directory: bool) -> Result<O
         return opened;
     };
     let parent = open_mount_point(root, parent, true)?;
-    match is_directory {
-        true => mkdirat(&parent, name, Mode::from_raw_mode(0o755))?,
-        false => rustix::fs::mknodat(
+    if is_directory {
+        mkdirat(&parent, name, Mode::from_raw_mode(0o755))?;
+    } else {
+        rustix::fs::mknodat(
             &parent,
             name,
             FileType::RegularFile,
             Mode::from_raw_mode(0o644),
             0,
-        )?,
+        )?;
     }
     open_in_root(root, path, PATH_ONLY)
 }

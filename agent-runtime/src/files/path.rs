@@ -102,12 +102,13 @@ impl ContainerPath {
     pub(crate) fn stat(&self, root: &OwnedFd) -> Result<PathStat, FilesError> {
         let stat = self.locate(root)?.stat;
         let is_link = FileType::from_raw_mode(stat.st_mode) == FileType::Symlink;
-        let target = match is_link {
-            true => Some(
+        let target = if is_link {
+            Some(
                 resolve_symlinks(root, &self.normalized)
                     .map_err(|errno| DiskError::new("read", &self.display_path(), errno))?,
-            ),
-            false => None,
+            )
+        } else {
+            None
         };
         let seconds = u64::try_from(stat.st_mtime).unwrap_or(0);
         let modified = UNIX_EPOCH + Duration::new(seconds, u32::try_from(stat.st_mtime_nsec).unwrap_or(0));

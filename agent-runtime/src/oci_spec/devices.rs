@@ -195,9 +195,10 @@ pub(super) fn rules(inputs: &Inputs<'_>) -> Result<Vec<oci::LinuxDeviceCgroup>, 
 }
 
 fn kind(device: &HostDevice) -> oci::LinuxDeviceType {
-    match device.is_block {
-        true => oci::LinuxDeviceType::B,
-        false => oci::LinuxDeviceType::C,
+    if device.is_block {
+        oci::LinuxDeviceType::B
+    } else {
+        oci::LinuxDeviceType::C
     }
 }
 

@@ -285,9 +285,10 @@ fn default_mounts(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
             &["rbind", "rro", "nosuid", "noexec", "nodev"],
         ));
     } else {
-        result.push(match inputs.spec.privileged {
-            true => mount("/sys", "sysfs", "sysfs", &base),
-            false => mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", "ro"]),
+        result.push(if inputs.spec.privileged {
+            mount("/sys", "sysfs", "sysfs", &base)
+        } else {
+            mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", "ro"])
         });
         result.push(cgroup_mount(inputs));
     }
@@ -296,14 +297,15 @@ fn default_mounts(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
     if inputs.spec.without_shm {
         return result;
     }
-    result.push(match inputs.spec.host_ipc {
-        true => mount(SHM, "bind", SHM, &["rbind"]),
-        false => mount(
+    result.push(if inputs.spec.host_ipc {
+        mount(SHM, "bind", SHM, &["rbind"])
+    } else {
+        mount(
             SHM,
             "tmpfs",
             "shm",
             &["nosuid", "noexec", "nodev", "mode=1777", SHM_SIZE],
-        ),
+        )
     });
     result
 }

@@ -233,12 +233,13 @@ pub(super) fn require_controller(host: &HostFacts, field: &str, controller: &str
     if host.cgroups.has(controller) {
         return Ok(());
     }
-    let (state, remedy) = match host.rootless {
-        true => (
+    let (state, remedy) = if host.rootless {
+        (
             "delegated to you",
             format!("add Delegate={controller} to user@.service"),
-        ),
-        false => ("mounted", "mount the controller".to_owned()),
+        )
+    } else {
+        ("mounted", "mount the controller".to_owned())
     };
     let message = format!(
         "this host has no {controller} controller {state}, so the limit cannot be enforced; {remedy} or remove the limit"

@@ -32,9 +32,10 @@ pub(super) fn check(inputs: &Inputs<'_>) -> Result<(), SpecError> {
             "privileged" => "a privileged container",
             _ => "the host's namespace",
         };
-        let (cause, other_remedy) = match host.rootless {
-            true => ("this cluster runs without root", "use `sudo shoal dev up`"),
-            false => ("the container has a user namespace", "remove userns_mode"),
+        let (cause, other_remedy) = if host.rootless {
+            ("this cluster runs without root", "use `sudo shoal dev up`")
+        } else {
+            ("the container has a user namespace", "remove userns_mode")
         };
         let message = format!("{subject} needs the host's root, but {cause}; {remedy}, or {other_remedy}");
         return Err(SpecError::new(field, message));

@@ -133,9 +133,10 @@ fn read_address(file: &Path) -> Result<Address, String> {
     File::open(file)
         .and_then(|file| file.take(MAX_FILE_BYTES).read_to_string(&mut text))
         .map_err(|error| error.to_string())?;
-    match file.extension().is_some_and(|extension| extension == "json") {
-        true => parse_json(&text),
-        false => parse_url(text.trim(), TlsSettings::default()),
+    if file.extension().is_some_and(|extension| extension == "json") {
+        parse_json(&text)
+    } else {
+        parse_url(text.trim(), TlsSettings::default())
     }
 }
 

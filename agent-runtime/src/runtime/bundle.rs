@@ -79,9 +79,10 @@ pub(super) fn write_files(bundle: &BundleInputs<'_>, directory: &RunDir) -> Resu
         mut process,
         binds,
     } = build(bundle, directory, &group)?;
-    let filter = match process.seccomp {
-        true => compile_filter(bundle, &process)?,
-        false => None,
+    let filter = if process.seccomp {
+        compile_filter(bundle, &process)?
+    } else {
+        None
     };
     process.apparmor.clone_from(&bundle.apparmor);
     process.seccomp = filter.is_some();

@@ -119,9 +119,10 @@ impl Runtime {
             names: options.name.into_iter().collect(),
             ..ImageRecipe::default()
         };
-        let _pause = match options.without_pause {
-            true => None,
-            false => self.pause_for_commit(id, &directory).await?,
+        let _pause = if options.without_pause {
+            None
+        } else {
+            self.pause_for_commit(id, &directory).await?
         };
         Ok(self.inner.images.commit_image(layered).await?)
     }

@@ -144,9 +144,10 @@ impl Runtime {
         let path = ContainerPath::parse(&format!("{}/", put.path))?;
         let at = at.into();
         let root = self.open_root(&at).await?;
-        let owner = match put.chown_to_user {
-            true => process_owner(&self.inner.run_dir(&at.container)),
-            false => None,
+        let owner = if put.chown_to_user {
+            process_owner(&self.inner.run_dir(&at.container))
+        } else {
+            None
         };
         let archive = SyncIoBridge::new(archive);
         run_blocking(move || {
@@ -160,9 +161,10 @@ impl Runtime {
             let top = root.directory.try_clone().on("open", Path::new("/"))?;
             let limits = UnpackLimits::default();
             let unpack = || unpack_over(archive, (top, &target.directory), &over, limits);
-            match as_mapped_root(root.id_range, unpack).on("write to", &over.base)?? {
-                true => Ok(()),
-                false => Err(FilesError::Truncated),
+            if as_mapped_root(root.id_range, unpack).on("write to", &over.base)?? {
+                Ok(())
+            } else {
+                Err(FilesError::Truncated)
             }
         })
         .await
@@ -358,9 +360,10 @@ impl Write for ChunkWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match self.buffer.is_empty() {
-            true => Ok(()),
-            false => self.send(),
+        if self.buffer.is_empty() {
+            Ok(())
+        } else {
+            self.send()
         }
     }
 }

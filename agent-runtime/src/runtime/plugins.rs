@@ -118,9 +118,10 @@ fn declared_plugin(inner: &Inner, spec: &ContainerSpec) -> Result<Option<Managed
     };
     // A plugin receives other containers' data and credentials. Tying the label to a host privilege lets a
     // cluster that forbids those privileges forbid plugins too.
-    let plugin = match spec.seccomp_unconfined {
-        true => ManagedPlugin::parse(label, &inner.run_dir(&spec.id), &plugins_dir(inner)),
-        false => Err("a plugin needs seccomp=unconfined; use \"shoal plugin install\"".to_owned()),
+    let plugin = if spec.seccomp_unconfined {
+        ManagedPlugin::parse(label, &inner.run_dir(&spec.id), &plugins_dir(inner))
+    } else {
+        Err("a plugin needs seccomp=unconfined; use \"shoal plugin install\"".to_owned())
     };
     plugin.map(Some).map_err(|message| CreateError::Spec {
         field: format!("labels[{PLUGIN_LABEL}]"),

@@ -24,9 +24,10 @@ impl HostFacts {
         let memory = memory.lines().find_map(|line| line.strip_prefix("MemTotal:"));
         let memory = memory.and_then(|rest| rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
         let rootless = shoal_images::rootless::is_rootless();
-        let cgroups = match rootless {
-            true => delegated_cgroups(delegated_cgroup),
-            false => mounted_cgroups(&read("/proc/self/mountinfo")?)?,
+        let cgroups = if rootless {
+            delegated_cgroups(delegated_cgroup)
+        } else {
+            mounted_cgroups(&read("/proc/self/mountinfo")?)?
         };
         Ok(Self {
             cpus: std::thread::available_parallelism()

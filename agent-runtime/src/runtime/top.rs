@@ -66,9 +66,10 @@ impl Runtime {
         // Select the container's PIDs with `-q`. Some options conflict with it; in that case, list all
         // processes and let `parse_table` filter them.
         let filtered = ps(["-q".to_owned(), pids.join(",")].iter().chain(options)).await?;
-        let output = match filtered.status.success() {
-            true => filtered,
-            false => ps(options.iter()).await?,
+        let output = if filtered.status.success() {
+            filtered
+        } else {
+            ps(options.iter()).await?
         };
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);

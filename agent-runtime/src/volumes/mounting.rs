@@ -162,9 +162,12 @@ impl Shared {
 async fn mount(volume: &Volume) -> Result<(), MountError> {
     let options = volume.options.clone();
     let mount_point = volume.mountpoint.clone();
-    let call = blocking(move || match is_mounted(&mount_point)? {
-        true => Ok(None),
-        false => options::mount_call(&options, resolve),
+    let call = blocking(move || {
+        if is_mounted(&mount_point)? {
+            Ok(None)
+        } else {
+            options::mount_call(&options, resolve)
+        }
     });
     let Some(call) = call.await.unwrap_or(Ok(None))? else {
         return Ok(());
@@ -254,11 +257,12 @@ fn explain(stderr: &str, kind: &str, mount_point: &Path) -> String {
     } else if text.contains("helper program") {
         format!("; where the options are right, install the program mount.{kind} on this node")
     } else if text.contains("does not exist") || text.contains("No such file") {
-        match is_share {
-            true => "; check that the server exports this path".to_owned(),
-            false => "; the option device must be there on every node that runs the service: constrain \
+        if is_share {
+            "; check that the server exports this path".to_owned()
+        } else {
+            "; the option device must be there on every node that runs the service: constrain \
                       the service to the node that has it (node.hostname==NAME)"
-                .to_owned(),
+                .to_owned()
         }
     } else {
         String::new()

@@ -259,9 +259,10 @@ impl Volumes {
             shared.changed.send_replace(());
             swap::disown(&aside);
             let marker = aside.join(EXPIRY_MARKER);
-            match expires {
-                true => std::fs::write(&marker, "").on("create", &marker),
-                false => Ok(()),
+            if expires {
+                std::fs::write(&marker, "").on("create", &marker)
+            } else {
+                Ok(())
             }
         })
         .await
@@ -400,9 +401,10 @@ impl Shared {
             std::fs::create_dir_all(&copy.base).on("create", &copy.base)?;
             let pinned = PinnedDir::open(&copy.base, &copy.dir, true)?;
             // Running containers can reach the inside of a mount point.
-            let dir = match copy.is_mount_point {
-                true => pinned.path.clone(),
-                false => copy.base.join(&copy.dir),
+            let dir = if copy.is_mount_point {
+                pinned.path.clone()
+            } else {
+                copy.base.join(&copy.dir)
             };
             let record = VolumeRecord::now(copy.destination.spec.clone());
             if let Some((staged, _)) = &copy.bound_volume {

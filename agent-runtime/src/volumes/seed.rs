@@ -88,9 +88,10 @@ impl Volumes {
                 create_subpath(&root, &subpath).on("create", &data.join(&subpath))?;
                 let paths = nested.iter().map(|path| subpath.join(path));
                 let missing = paths.filter(|path| open_beneath(&root, path).err() == Some(Errno::NOENT));
-                match add_mount_points(&mut record, missing) {
-                    true => record.write(&dir),
-                    false => Ok(()),
+                if add_mount_points(&mut record, missing) {
+                    record.write(&dir)
+                } else {
+                    Ok(())
                 }
             };
             prepare().map_err(disk_error(name))

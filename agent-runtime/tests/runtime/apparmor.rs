@@ -14,9 +14,10 @@ async fn profile_applies_to_main_and_exec_processes() {
     let world = World::new().await;
     let problems = world.runtime.problems().await;
     assert!(problems.is_empty(), "{problems:?}");
-    let expected = match world.runtime.facts().apparmor {
-        true => format!("{APPARMOR_PROFILE} (enforce)\nmounts not\n"),
-        false => "nothing\nmounts\n".to_owned(),
+    let expected = if world.runtime.facts().apparmor {
+        format!("{APPARMOR_PROFILE} (enforce)\nmounts not\n")
+    } else {
+        "nothing\nmounts\n".to_owned()
     };
     let mut spec = world.spec(&["sh", "-c", &format!("{PROBE_SCRIPT}; echo end; sleep 1000")]);
     spec.cap_add = vec!["SYS_ADMIN".to_owned()];

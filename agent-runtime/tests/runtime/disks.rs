@@ -28,9 +28,10 @@ async fn block_io_limits_are_applied() {
     let path = world.directory.path().join("disk");
     let (major, minor) = make_disk_node(&path);
     let v2 = world.runtime.facts().cgroups.version == CgroupVersion::V2;
-    let files = match v2 {
-        true => "io.max",
-        false => "blkio/blkio.throttle.read_bps_device blkio/blkio.throttle.write_iops_device",
+    let files = if v2 {
+        "io.max"
+    } else {
+        "blkio/blkio.throttle.read_bps_device blkio/blkio.throttle.write_iops_device"
     };
     let mut spec = world.spec(&["sh", "-c", &format!("cd /sys/fs/cgroup && cat {files}")]);
     spec.limits.block_io.weight = Some(300);
@@ -42,9 +43,10 @@ async fn block_io_limits_are_applied() {
         ..DeviceIo::default()
     }];
     let (exit, log) = world.run(spec.clone()).await;
-    let expect = match v2 {
-        true => format!("{major}:{minor} rbps=1048576 wbps=max riops=max wiops=77\n"),
-        false => format!("{major}:{minor} 1048576\n{major}:{minor} 77\n"),
+    let expect = if v2 {
+        format!("{major}:{minor} rbps=1048576 wbps=max riops=max wiops=77\n")
+    } else {
+        format!("{major}:{minor} 1048576\n{major}:{minor} 77\n")
     };
     assert_eq!((exit.code, log), (0, expect));
 

@@ -114,9 +114,10 @@ pub(crate) async fn run(client: &Client, command: AddressCommand) -> Result<()> 
 /// Creates an address in the nodes' subnet, unless the cluster has it.
 pub(crate) async fn ensure(connection: &Connection, address: IpAddr) -> Result<()> {
     let text = address.to_string();
-    match list(connection).await?.iter().any(|known| known.address == text) {
-        true => wait_until_held(connection, &text).await,
-        false => create(connection, address, v1::FloatingSpec::default()).await,
+    if list(connection).await?.iter().any(|known| known.address == text) {
+        wait_until_held(connection, &text).await
+    } else {
+        create(connection, address, v1::FloatingSpec::default()).await
     }
 }
 

@@ -113,9 +113,10 @@ pub(crate) async fn run(client: &Client, command: AlertCommand) -> Result<()> {
 
 impl AddArgs {
     fn spec(&self) -> Result<AlertSpec> {
-        let url = match self.url_file.as_os_str() == "-" {
-            true => read_text_from(std::io::stdin()),
-            false => read_text(&self.url_file),
+        let url = if self.url_file.as_os_str() == "-" {
+            read_text_from(std::io::stdin())
+        } else {
+            read_text(&self.url_file)
         };
         Ok(AlertSpec {
             // The error omits the path, which may be the URL by mistake.

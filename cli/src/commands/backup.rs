@@ -149,9 +149,10 @@ async fn set_pinned(connection: &Connection, args: &BackupsArgs, pinned: bool) -
             repository: Some(args.repository.to_proto()),
             backup: backup.to_owned(),
         };
-        let result = match pinned {
-            true => connection.backups().pin_backup(request).await,
-            false => connection.backups().unpin_backup(request).await,
+        let result = if pinned {
+            connection.backups().pin_backup(request).await
+        } else {
+            connection.backups().unpin_backup(request).await
         };
         result.map(drop).map_err(rpc_error)
     })

@@ -212,9 +212,10 @@ struct Notices(BTreeMap<String, String>);
 impl Notices {
     /// Returns the text to print, or `None` for a repetition.
     fn text(&mut self, notice: v1::LogNotice) -> Option<String> {
-        let text = match notice.task.is_empty() {
-            true => format!("shoal: warning: node {}: {}", notice.node, notice.message),
-            false => format!("shoal: cannot read logs from {}: {}", notice.node, notice.message),
+        let text = if notice.task.is_empty() {
+            format!("shoal: warning: node {}: {}", notice.node, notice.message)
+        } else {
+            format!("shoal: cannot read logs from {}: {}", notice.node, notice.message)
         };
         let previous = self.0.insert(notice.node, text.clone());
         (previous.as_ref() != Some(&text)).then_some(text)
@@ -308,9 +309,10 @@ impl Writer {
                 lines.service_name.get(bytes..).unwrap_or_default()
             ));
         }
-        let task = match self.prefix.no_task_ids {
-            true => String::new(),
-            false => format!(".{}", crate::view::short_id(&lines.task, self.prefix.no_trunc)),
+        let task = if self.prefix.no_task_ids {
+            String::new()
+        } else {
+            format!(".{}", crate::view::short_id(&lines.task, self.prefix.no_trunc))
         };
         let node = if self.prefix.no_resolve || lines.node_name.is_empty() {
             &lines.node

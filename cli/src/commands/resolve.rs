@@ -38,12 +38,11 @@ impl ContainerResolver {
     pub(crate) async fn new(client: &Client, node: NodeArg) -> Result<Self> {
         let is_named = node.node.is_some();
         let connection = node.apply_to(client).connect().await?;
-        let local_node = match is_named {
-            true => None,
-            false => {
-                let info = connection.local().info(v1::InfoRequest {}).await;
-                Some(info.map_err(rpc_error)?.into_inner().node_id)
-            }
+        let local_node = if is_named {
+            None
+        } else {
+            let info = connection.local().info(v1::InfoRequest {}).await;
+            Some(info.map_err(rpc_error)?.into_inner().node_id)
         };
         Ok(Self {
             connection,

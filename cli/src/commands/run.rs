@@ -167,9 +167,10 @@ async fn create_container(
 /// Pulls an image that the cluster did not find, if that can succeed. Returns whether it pulled. For a worker,
 /// the cluster looks only on that node.
 async fn pull(connection: &Connection, image: &str) -> Result<bool> {
-    match connection.is_worker().await {
-        true => pull_image(connection, image).await.map(|()| true),
-        false => pull_with_login(connection, image).await,
+    if connection.is_worker().await {
+        pull_image(connection, image).await.map(|()| true)
+    } else {
+        pull_with_login(connection, image).await
     }
 }
 

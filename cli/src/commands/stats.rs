@@ -66,9 +66,10 @@ pub(crate) async fn run(client: &Client, args: StatsArgs) -> Result<()> {
         // CPU usage is computed from two readings, so skip the first one unless no container is running.
         if !before.is_empty() || !now.values().any(|stats| stats.running) {
             let text = listing(&now, &before, args.no_trunc, args.format.as_ref())?;
-            match is_drawn {
-                true => draw(&text, std::mem::take(&mut is_first))?,
-                false => print(&text)?,
+            if is_drawn {
+                draw(&text, std::mem::take(&mut is_first))?;
+            } else {
+                print(&text)?;
             }
             if args.no_stream {
                 return Ok(());

@@ -43,9 +43,10 @@ pub(crate) async fn run(client: &Client, list: ListArgs) -> Result<()> {
     if omitted > 0 {
         note_line(&format!("{omitted} more problems are not shown"));
     }
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(Exit(1).into()),
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(Exit(1).into())
     }
 }
 

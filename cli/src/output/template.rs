@@ -118,9 +118,10 @@ impl<'v> Host<'v> for JsonHost<'v> {
             && path
                 .last()
                 .is_some_and(|key| duration::KEYS.contains(&key.as_str()));
-        Ok(match is_duration {
-            true => Value::Object(Data::Duration(found.clone())),
-            false => from_json(found.clone()),
+        Ok(if is_duration {
+            Value::Object(Data::Duration(found.clone()))
+        } else {
+            from_json(found.clone())
         })
     }
 

@@ -257,13 +257,13 @@ impl ServiceProgress {
 
     /// Returns when the youngest running task will have outlived the monitor period.
     fn monitored_until(&self) -> Duration {
-        let monitor = self
-            .service
-            .as_ref()
-            .map_or(Duration::ZERO, |service| match self.is_rollback {
-                true => service.spec.rollback.monitor,
-                false => service.spec.update.monitor,
-            });
+        let monitor = self.service.as_ref().map_or(Duration::ZERO, |service| {
+            if self.is_rollback {
+                service.spec.rollback.monitor
+            } else {
+                service.spec.update.monitor
+            }
+        });
         let running = self
             .tasks
             .values()

@@ -14,9 +14,10 @@ pub(crate) fn default_update(spec: &ServiceSpec) -> UpdateConfig {
     }
     UpdateConfig {
         failure_action: FailureAction::Rollback,
-        order: match can_overlap(spec) {
-            true => UpdateOrder::StartFirst,
-            false => UpdateOrder::StopFirst,
+        order: if can_overlap(spec) {
+            UpdateOrder::StartFirst
+        } else {
+            UpdateOrder::StopFirst
         },
         ..UpdateConfig::default()
     }

@@ -46,9 +46,10 @@ pub(crate) fn listing(
     }
     steps.extend(layers.map(|size| (Value::Null, size)));
     let id = image.image.as_ref().map_or("", |image| image.id.as_str());
-    let id = match options.no_trunc {
-        true => id.to_owned(),
-        false => short_id(id.trim_start_matches("sha256:"), false),
+    let id = if options.no_trunc {
+        id.to_owned()
+    } else {
+        short_id(id.trim_start_matches("sha256:"), false)
     };
     let mut listing = Listing::new(COLUMNS);
     for (index, (step, size)) in steps.iter().rev().enumerate() {
@@ -66,9 +67,10 @@ pub(crate) fn listing(
             (if index == 0 { id.as_str() } else { "<missing>" }).into(),
             since.into(),
             ellipsis(&command, COMMAND_WIDTH, options.no_trunc).into(),
-            match options.human {
-                true => human_size(*size),
-                false => size.to_string(),
+            if options.human {
+                human_size(*size)
+            } else {
+                size.to_string()
             }
             .into(),
             text("comment").into(),

@@ -36,19 +36,14 @@ pub(crate) fn listing(mut response: v1::ListRoutesResponse, now: WallTime) -> Re
             route.forward_auth.as_ref().map(|_| "forward"),
             route.options.allow.first().map(|_| "allow list"),
         ];
-        let (target, tasks) = match summary.service.is_empty() {
-            true => ("dashboard".to_owned(), String::new()),
-            false if summary.in_maintenance => (
-                "maintenance".to_owned(),
-                format!("{}/{}", summary.running_tasks, summary.desired_tasks),
-            ),
-            false => (
-                route
-                    .redirect
-                    .clone()
-                    .unwrap_or_else(|| format!(":{}", route.port)),
-                format!("{}/{}", summary.running_tasks, summary.desired_tasks),
-            ),
+        let running = format!("{}/{}", summary.running_tasks, summary.desired_tasks);
+        let (target, tasks) = if summary.service.is_empty() {
+            ("dashboard".to_owned(), String::new())
+        } else if summary.in_maintenance {
+            ("maintenance".to_owned(), running)
+        } else {
+            let redirect = route.redirect.clone();
+            (redirect.unwrap_or_else(|| format!(":{}", route.port)), running)
         };
         listing.push(vec![
             route.to_string().into(),

@@ -16,11 +16,12 @@ pub(crate) enum StepCheck {
 /// Checks whether `step` may be appended to `chain`.
 pub(crate) fn check_step(chain: &[impl AsRef<str>], step: &str) -> StepCheck {
     let Some(begin) = chain.iter().position(|name| name.as_ref() == step) else {
-        return match chain.len() < MAX_CHAIN_LENGTH {
-            true => StepCheck::Allowed,
-            false => StepCheck::Rejected(Some(format!(
+        return if chain.len() < MAX_CHAIN_LENGTH {
+            StepCheck::Allowed
+        } else {
+            StepCheck::Rejected(Some(format!(
                 "the chain of references is longer than {MAX_CHAIN_LENGTH}"
-            ))),
+            )))
         };
     };
     let cycle: Vec<&str> = chain[begin..].iter().map(AsRef::as_ref).collect();

@@ -237,9 +237,10 @@ fn add_routes(service: &mut Entry, routes: BTreeMap<Pattern, RouteKeys>) -> bool
     let routes = routes
         .into_iter()
         .map(|(Pattern { host, path, is_exact }, mut keys)| {
-            keys.extend(match is_exact {
-                true => Some(("exact_path", vec![path])),
-                false => (path != "/").then(|| ("path", vec![path + "*"])),
+            keys.extend(if is_exact {
+                Some(("exact_path", vec![path]))
+            } else {
+                (path != "/").then(|| ("path", vec![path + "*"]))
             });
             let keys = [("host", vec![host])].into_iter().chain(keys);
             Node::mapping(

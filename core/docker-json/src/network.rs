@@ -85,9 +85,10 @@ pub fn read_spec(mut fields: Fields) -> Result<NetworkSpec, ReadError> {
         options: fields.take("Options")?,
         labels: fields.take("Labels")?,
         host_gateways: !driver.is_underlay(),
-        created_with: match crate::is_non_zero(&sent) {
-            true => omit_empty(sent).to_string(),
-            false => String::new(),
+        created_with: if crate::is_non_zero(&sent) {
+            omit_empty(sent).to_string()
+        } else {
+            String::new()
         },
         ..NetworkSpec::default()
     };
@@ -168,9 +169,10 @@ fn create_request(spec: &NetworkSpec) -> Value {
 }
 
 fn shown_scope(spec: &NetworkSpec, dialect: Dialect) -> &'static str {
-    match dialect == Dialect::Engine && create_request(spec)["Scope"] == SWARM_SCOPE {
-        true => SWARM_SCOPE,
-        false => scope(spec.driver, dialect),
+    if dialect == Dialect::Engine && create_request(spec)["Scope"] == SWARM_SCOPE {
+        SWARM_SCOPE
+    } else {
+        scope(spec.driver, dialect)
     }
 }
 

@@ -92,9 +92,10 @@ fn phase(view: &StoreView, service: &Service, last: &Task) -> ContainerPhase {
         ContainerPhase::Exited
     } else {
         let mut tasks = view.tasks_of_service(&service.id);
-        match tasks.any(|task| task.status.has_run()) {
-            true => ContainerPhase::Exited,
-            false => ContainerPhase::Created,
+        if tasks.any(|task| task.status.has_run()) {
+            ContainerPhase::Exited
+        } else {
+            ContainerPhase::Created
         }
     }
 }

@@ -71,9 +71,10 @@ impl Node {
     /// Returns the names of the node's conditions, `recovering` if it is avoided without one, or an empty string.
     pub fn health(&self) -> String {
         let names = Vec::from_iter(self.conditions().map(NodeCondition::name));
-        match names.is_empty() && self.status.avoided {
-            true => "recovering".to_owned(),
-            false => names.join(", "),
+        if names.is_empty() && self.status.avoided {
+            "recovering".to_owned()
+        } else {
+            names.join(", ")
         }
     }
 }

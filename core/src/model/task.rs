@@ -106,9 +106,10 @@ impl Task {
 
     /// Returns the desired state that the task's node receives. It never moves backwards.
     pub fn requested_state(&self) -> DesiredState {
-        match self.is_disconnected() {
-            true => DesiredState::Running,
-            false => self.desired,
+        if self.is_disconnected() {
+            DesiredState::Running
+        } else {
+            self.desired
         }
     }
 

@@ -432,9 +432,10 @@ impl<'a> PayloadContext<'a> {
         }
         let name = kind.name();
         let targets: Vec<&str> = of_kind.by_ref().map(|(used, _)| used.target.as_str()).collect();
-        let targets = match targets.is_empty() {
-            true => "none".to_owned(),
-            false => targets.join(", "),
+        let targets = if targets.is_empty() {
+            "none".to_owned()
+        } else {
+            targets.join(", ")
         };
         Err(format!(
             "the service has no {name} with this target; it has {targets}"

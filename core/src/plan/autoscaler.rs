@@ -231,9 +231,10 @@ impl ScaleHistory {
 fn needed_replicas(spec: &AutoscaleSpec, load: &Load, current: u32) -> u32 {
     let for_target = |total: u64, target: u64| {
         let capacity = target.saturating_mul(current.into());
-        match total.abs_diff(capacity) <= capacity / 100 * TOLERANCE_PERCENT {
-            true => current,
-            false => total.div_ceil(target.max(1)).try_into().unwrap_or(u32::MAX),
+        if total.abs_diff(capacity) <= capacity / 100 * TOLERANCE_PERCENT {
+            current
+        } else {
+            total.div_ceil(target.max(1)).try_into().unwrap_or(u32::MAX)
         }
     };
     let cpu = spec.cpu.map(|target| for_target(load.cpu.0, target.0));

@@ -60,9 +60,10 @@ pub(crate) fn observe_slot(draft: &mut Draft<'_>, service: &Service, slot: &Slot
             .then_some(draft.now);
     }
     // A change of any slot can complete a global service, or remove the last old task of a paused update.
-    let due = match service.spec.mode.is_global() || is_paused(service) {
-        true => Some(draft.now),
-        false => tasks.iter().filter_map(|task| proven_at(service, task)).min(),
+    let due = if service.spec.mode.is_global() || is_paused(service) {
+        Some(draft.now)
+    } else {
+        tasks.iter().filter_map(|task| proven_at(service, task)).min()
     };
     if tasks.iter().any(|task| has_failed(service, task)) {
         record(draft, service, Outcome::Failed);
@@ -185,9 +186,10 @@ fn proven_at(service: &Service, task: &Task) -> Option<Timestamp> {
         return Some(task.status.at);
     }
     let due = task.status.started?.after(service.spec.update.monitor);
-    let lasts = match task.status.state.is_terminal() {
-        true => task.status.at > due,
-        false => is_live(task),
+    let lasts = if task.status.state.is_terminal() {
+        task.status.at > due
+    } else {
+        is_live(task)
     };
     lasts.then_some(due)
 }

@@ -363,11 +363,11 @@ impl Planner {
             .tasks_of_service(&service.id)
             .map(|task| task.status.at);
         let remove_at = ends.max().unwrap_or_default().after(Duration::from_millis(1));
-        match remove_at > draft.now {
-            true => self
-                .dirty
-                .wake_at(remove_at, Timer::Slot(service.id.clone(), slot.clone())),
-            false => self.remove_service(draft, service),
+        if remove_at > draft.now {
+            self.dirty
+                .wake_at(remove_at, Timer::Slot(service.id.clone(), slot.clone()));
+        } else {
+            self.remove_service(draft, service);
         }
     }
 
@@ -507,9 +507,10 @@ impl Planner {
         batch: usize,
     ) {
         // A node that failed together with the previous leader still appears ready, and must get no replicas.
-        let retry_at = match draft.now < self.reports_due {
-            true => Some(self.reports_due),
-            false => rebalancer::reconcile(draft, service, &census.drain, batch),
+        let retry_at = if draft.now < self.reports_due {
+            Some(self.reports_due)
+        } else {
+            rebalancer::reconcile(draft, service, &census.drain, batch)
         };
         if let Some(at) = retry_at {
             self.dirty.wake_at(at, Timer::Rebalance(service.id.clone()));

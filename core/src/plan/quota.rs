@@ -184,9 +184,10 @@ pub(crate) fn ceiling(view: &StoreView, service: &Service) -> Option<Ceiling> {
         let free = resource
             .allowed(quota)?
             .saturating_sub(resource.used(view, stack));
-        let more = match resource.is_unbounded(view, service) {
-            true => 0,
-            false => free.checked_div(resource.per_replica(view, service))?,
+        let more = if resource.is_unbounded(view, service) {
+            0
+        } else {
+            free.checked_div(resource.per_replica(view, service))?
         };
         let replicas = current.saturating_add(more.try_into().unwrap_or(u32::MAX));
         Some(Ceiling { replicas, resource })

@@ -198,10 +198,12 @@ impl Scheduler {
         let Some(task) = view.task(id) else { return };
         let has_left =
             || affinity::previous_node(view, task).is_some_and(|old| task.node.as_ref() != Some(&old));
-        let needs_moves = match task.is_unassigned() {
-            true if task.network_container.is_some() => requirements.has_data,
-            true => task.node.is_none() && requirements.affinity.has_required(),
-            false => has_followers && requirements.has_data && has_left(),
+        let needs_moves = if !task.is_unassigned() {
+            has_followers && requirements.has_data && has_left()
+        } else if task.network_container.is_some() {
+            requirements.has_data
+        } else {
+            task.node.is_none() && requirements.affinity.has_required()
         };
         if needs_moves {
             self.ungrouped.insert(task.service.clone(), id.clone());

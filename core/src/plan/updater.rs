@@ -127,9 +127,10 @@ pub(crate) fn parallelism(config: &UpdateConfig) -> usize {
 
 /// Returns the effective update order. A static address forces stop-first, since only one task can hold it.
 pub(crate) fn order(service: &Service, config: &UpdateConfig) -> UpdateOrder {
-    match service.endpoint.reserved.is_empty() {
-        true => config.order,
-        false => UpdateOrder::StopFirst,
+    if service.endpoint.reserved.is_empty() {
+        config.order
+    } else {
+        UpdateOrder::StopFirst
     }
 }
 

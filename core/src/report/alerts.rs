@@ -64,9 +64,10 @@ impl Sighting {
     /// Returns the cause of one of its problems as a receiver gets it.
     fn describe(&self, problem: &Problem) -> String {
         let cause = redact(&problem.cause);
-        match self.is_recurring() {
-            true => format!("it keeps returning ({} times): {cause}", self.appearances),
-            false => cause,
+        if self.is_recurring() {
+            format!("it keeps returning ({} times): {cause}", self.appearances)
+        } else {
+            cause
         }
     }
 

@@ -349,12 +349,13 @@ fn describe_predecessor(view: &StoreView, task: &Task) -> Option<String> {
     let old = view
         .tasks_of_slot(&task.service, &task.slot)
         .find(|old| is_stopping(view, old))?;
-    Some(match old.is_disconnected() {
-        true => format!(
+    Some(if old.is_disconnected() {
+        format!(
             "waits for the node of task {} to report whether that still runs",
             old.id
-        ),
-        false => format!("the slot's old task has not stopped yet: {}", old.id),
+        )
+    } else {
+        format!("the slot's old task has not stopped yet: {}", old.id)
     })
 }
 
@@ -402,12 +403,13 @@ fn ended_reason(task: &Task, now: Timestamp) -> WaitReason {
         code: task.status.state.name(),
         owner: (task.status.state != TaskState::Complete).then_some(WaitOwner::User),
         age: now.since(task.status.at),
-        detail: match error.is_empty() {
-            _ if task.is_disconnected() => {
-                "its node is down and may still run it: bring the node back, or remove it with `shoal node rm`".to_owned()
-            }
-            true => "its restart policy allows no further attempt".to_owned(),
-            false => format!("its restart policy allows no further attempt: {error}"),
+        detail: if task.is_disconnected() {
+            "its node is down and may still run it: bring the node back, or remove it with `shoal node rm`"
+                .to_owned()
+        } else if error.is_empty() {
+            "its restart policy allows no further attempt".to_owned()
+        } else {
+            format!("its restart policy allows no further attempt: {error}")
         },
     }
 }

@@ -119,11 +119,12 @@ fn change_container(
 fn check_networks(tx: &Transaction<'_>, scope: &Scope<'_>, id: &ServiceId) -> PlanResult<()> {
     let service = tx.view.service(id);
     let mut networks = service.iter().flat_map(|service| &service.endpoint.networks);
-    match networks.all(|used| scope.visible.network(&used.network).is_some()) {
-        true => Ok(()),
-        false => Err(needs_manager(
+    if networks.all(|used| scope.visible.network(&used.network).is_some()) {
+        Ok(())
+    } else {
+        Err(needs_manager(
             "start or change a container in a network that is not attachable",
-        )),
+        ))
     }
 }
 

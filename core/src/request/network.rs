@@ -145,9 +145,10 @@ pub(super) fn insert(
         },
         None => {
             let spec = encrypted_by_default(spec);
-            let status = match spec.config_only {
-                true => NetworkStatus::default(),
-                false => ranges::allocate(tx, &spec)?,
+            let status = if spec.config_only {
+                NetworkStatus::default()
+            } else {
+                ranges::allocate(tx, &spec)?
             };
             Network {
                 id: NetworkId::mint(tx.ids),

@@ -147,20 +147,21 @@ fn find_pair<'a>(
 fn rejection(stack: &Stack, extra: &str, rival: &str, data: &Path) -> Rejection {
     let data = data.to_string_lossy();
     let noun = volumes::noun(&data);
-    let (cause, remedy) = match stack.spec.services.values().any(|spec| spec.name == extra) {
-        true => (
+    let (cause, remedy) = if stack.spec.services.values().any(|spec| spec.name == extra) {
+        (
             format!("the stack no longer gives it to {extra}"),
             format!(
                 "roll back the whole stack with `shoal stack rollback --prune {}`",
                 stack.spec.name
             ),
-        ),
-        false => (
+        )
+    } else {
+        (
             format!("the stack no longer includes {extra}"),
             format!(
                 "deploy or roll back with --prune, or run `shoal service rm {extra}`; both keep the {noun}"
             ),
-        ),
+        )
     };
     let message = format!("{rival} and {extra} must not both write to {noun} {data}, because {cause}");
     Rejection::new(RejectionCode::InUse, message).with_hint(format!(

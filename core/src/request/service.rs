@@ -73,9 +73,10 @@ pub(super) fn update(
     // Keep the service's current secret and config versions. After a rollback they are not the newest, and an
     // unrelated update must not undo the rollback.
     let stack = stack.map(|stack| &stack.spec);
-    let payloads = match desired.spec.task.container.payloads == service.spec.task.container.payloads {
-        true => service.payloads.clone(),
-        false => payload::resolve_versions(&tx.view, desired.spec, stack, &service.payloads)?,
+    let payloads = if desired.spec.task.container.payloads == service.spec.task.container.payloads {
+        service.payloads.clone()
+    } else {
+        payload::resolve_versions(&tx.view, desired.spec, stack, &service.payloads)?
     };
     let spec = &user_namespaces::decided(&tx.view, stack.map(|stack| stack.name.as_str()), desired.spec);
     apply_update_with(

@@ -168,7 +168,9 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
     (task.restart.condition, task.reservations) = (RestartCondition::None, Default::default());
     for network in &mut task.networks {
         network.addresses = Addresses::default();
-        network.aliases.retain(|_| options.uses_aliases);
+        if !options.uses_aliases {
+            network.aliases.clear();
+        }
     }
     let container = &mut task.container;
     let options = options.clone();

@@ -509,9 +509,10 @@ impl Deploy<'_> {
                 vec![format!("replicas: scaled by hand from {was} to {is}")]
             }
             _ if deployed.task.container.image != current.spec.task.container.image => {
-                let how = match current.rollback_origin().is_some() {
-                    true => "rolled back",
-                    false => "changed by hand",
+                let how = if current.rollback_origin().is_some() {
+                    "rolled back"
+                } else {
+                    "changed by hand"
                 };
                 vec![format!(
                     "image: {how} from {} to {}",

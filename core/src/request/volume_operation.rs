@@ -205,12 +205,13 @@ fn check_ready(node: &Node) -> PlanResult<()> {
 }
 
 fn check_writable(view: &StoreView, store: &str) -> PlanResult<()> {
-    match backups::check_store_exists(view, store)?.read_only {
-        true => Err(Rejection::new(
+    if backups::check_store_exists(view, store)?.read_only {
+        Err(Rejection::new(
             RejectionCode::InUse,
             format!("backup store {store:?} is read-only in this cluster"),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -114,9 +114,10 @@ fn broken_rule(view: &StoreView, service: &Service) -> Option<String> {
 fn no_room_for_canaries(view: &StoreView, service: &Service) -> Option<String> {
     let spec = &service.spec;
     let canaries = service.spec.routing.canary?.replicas;
-    let per_node = match spec.automation.affinity.apart.contains(&spec.name) {
-        true => 1,
-        false => Some(spec.task.placement.max_replicas_per_node).filter(|limit| *limit > 0)?,
+    let per_node = if spec.automation.affinity.apart.contains(&spec.name) {
+        1
+    } else {
+        Some(spec.task.placement.max_replicas_per_node).filter(|limit| *limit > 0)?
     };
     let constraints = constraint::parse_all(&spec.task.placement.constraints);
     let is_eligible = |node: &&Arc<Node>| node.is_active() && constraints.iter().all(|it| it.matches(node));

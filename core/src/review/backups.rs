@@ -69,9 +69,10 @@ fn shorter_retention(view: &StoreView, name: &str, was: &BackupPolicy, is: &Back
     replicas.find(|replica| replica.backup.last.is_some())?;
     let needed = is.clone().retaining(was).keep;
     (needed != is.keep).then(|| {
-        let remedy = match needed.keeps_all() {
-            true => "leave `keep` out".to_owned(),
-            false => format!("keep {}", needed.to_rules()),
+        let remedy = if needed.keeps_all() {
+            "leave `keep` out".to_owned()
+        } else {
+            format!("keep {}", needed.to_rules())
         };
         let message = format!(
             "the new policy deletes backups of {name} earlier than the present one; to prevent that, {remedy}"

@@ -95,9 +95,10 @@ fn departure(change: &Transition<'_>, old: &MountedData<'_>, arrivals: &Arrivals
     };
     let mounts = MountedData::all(change.after, service);
     if let Some(new) = mounts.iter().find(|new| new.target() == target) {
-        return match new.files == old.files {
-            true => redirected(old, service),
-            false => Some(replacement(change, old, new)),
+        return if new.files == old.files {
+            redirected(old, service)
+        } else {
+            Some(replacement(change, old, new))
         };
     }
     if let Some(path) = mounts

@@ -52,9 +52,10 @@ fn lost_protection(view: &StoreView, old: &HttpRoute) -> Option<String> {
     let new = candidates
         .max_by_key(|it| it.specificity())
         .filter(|it| it.redirect.is_none())?;
-    let lost = match old.has_auth() && !new.has_auth() {
-        true => "authentication",
-        false => (!old.options.allow.is_empty() && new.options.allow.is_empty()).then_some("allow list")?,
+    let lost = if old.has_auth() && !new.has_auth() {
+        "authentication"
+    } else {
+        (!old.options.allow.is_empty() && new.options.allow.is_empty()).then_some("allow list")?
     };
     Some(format!("{old} loses its {lost}"))
 }

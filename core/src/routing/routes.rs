@@ -79,12 +79,13 @@ impl ProxyConfigs {
             routes = Arc::clone(&previous.routes);
         }
         let dashboards = dashboard_nodes(view).map(|node| {
-            let config = match route_nodes.contains(&node) {
-                true => ProxyConfig::clone(&routes),
-                false => ProxyConfig {
+            let config = if route_nodes.contains(&node) {
+                ProxyConfig::clone(&routes)
+            } else {
+                ProxyConfig {
                     omits_routes: true,
                     ..ProxyConfig::without_credentials(view)
-                },
+                }
             };
             (node, Arc::new(config.with_dashboard(view)))
         });

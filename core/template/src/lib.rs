@@ -95,9 +95,10 @@ impl Error {
         let action = &text[span.clone()];
         let line = text[..span.start].matches('\n').count() + 1;
         Self {
-            location: match text.contains('\n') {
-                true => format!("line {line}: {action:.80}: "),
-                false => format!("{action:.80}: "),
+            location: if text.contains('\n') {
+                format!("line {line}: {action:.80}: ")
+            } else {
+                format!("{action:.80}: ")
             },
             reason: reason.into(),
         }

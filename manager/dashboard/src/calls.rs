@@ -203,9 +203,10 @@ impl Responder {
             let kind = self.method.output();
             let is_small = bytes.len() <= MAX_INLINE_BYTES;
             let translate = move || frames::message(id, json::decode(kind, bytes)?);
-            slot.send(match is_small {
-                true => translate()?,
-                false => tokio::task::spawn_blocking(translate).await.map_err(internal)??,
+            slot.send(if is_small {
+                translate()?
+            } else {
+                tokio::task::spawn_blocking(translate).await.map_err(internal)??
             });
         }
         Ok(())

@@ -47,12 +47,13 @@ pub(super) fn request(view: &StoreView, rng: &mut Rng) -> Option<Request> {
         };
         (node.clone(), request)
     };
-    Some(match rng.chance(300) {
-        true => Request::AsNode {
+    Some(if rng.chance(300) {
+        Request::AsNode {
             node,
             request: Box::new(request),
-        },
-        false => request,
+        }
+    } else {
+        request
     })
 }
 

@@ -52,12 +52,13 @@ impl Operator {
         }
         let request = self.choose(view, ids, rng)?;
         Some(
-            match view.user(OPERATOR_NAME).is_some() && rng.chance(if has_quotas { 500 } else { 300 }) {
-                true => Request::AsUser {
+            if view.user(OPERATOR_NAME).is_some() && rng.chance(if has_quotas { 500 } else { 300 }) {
+                Request::AsUser {
                     name: OPERATOR_NAME.to_owned(),
                     request: Box::new(request),
-                },
-                false => request,
+                }
+            } else {
+                request
             },
         )
     }
@@ -148,9 +149,10 @@ fn automation_request(service: &Arc<Service>, rng: &mut Rng) -> Option<Request> 
             since: service.update.as_ref()?.since,
             reason: "simulated errors".to_owned(),
         };
-        return Some(Request::ChangeRouting(match rng.chance(600) {
-            true => RoutingChange::Promote { reference },
-            false => failure,
+        return Some(Request::ChangeRouting(if rng.chance(600) {
+            RoutingChange::Promote { reference }
+        } else {
+            failure
         }));
     }
     let change = match (autoscaler::wake(service), service.spec.automation.autoscale) {

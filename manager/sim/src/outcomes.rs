@@ -84,12 +84,13 @@ pub(crate) fn check_converged(view: &StoreView, service: &Service) -> Result<(),
             == (service.revision, DesiredState::Running, TaskState::Running)
             && age > Some(service.spec.update.monitor.saturating_add(MARGIN))
     });
-    match is_server && is_rolled_out && has_lasted && !is_good(view, service) {
-        true => Err(format!(
+    if is_server && is_rolled_out && has_lasted && !is_good(view, service) {
+        Err(format!(
             "revision {} of {} has run, but is not good",
             service.revision, service.spec.name
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -252,11 +252,12 @@ fn check_canary(service: &Service) -> Result<(), String> {
         .update
         .as_ref()
         .is_some_and(|it| it.state == UpdateState::Updating);
-    match is_asleep && is_updating && service.unpromoted_canary().is_some() {
-        true => Err(format!(
+    if is_asleep && is_updating && service.unpromoted_canary().is_some() {
+        Err(format!(
             "only the canaries of {} serve its requests",
             service.spec.name
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -124,9 +124,10 @@ where
     };
     let is_described = audit.is_some() && crate::audit::reads_request(&path);
     let is_node_call = caller.scope.rights().is_some() && route(&path) == Some(Route::Node);
-    let message = match (is_described || is_node_call) && (verdict.is_ok() || caller.peer.user().is_some()) {
-        true => peek_message(request.body_mut()).await,
-        false => Bytes::new(),
+    let message = if (is_described || is_node_call) && (verdict.is_ok() || caller.peer.user().is_some()) {
+        peek_message(request.body_mut()).await
+    } else {
+        Bytes::new()
     };
     if is_node_call {
         verdict =

@@ -142,9 +142,10 @@ impl CallScope {
         let hint = "this node is a worker and sees only its own standalone containers: run the command on a \
              manager";
         let is_limited = self.node().is_some() && rejection.code == RejectionCode::NotFound;
-        status(refusal_details(match is_limited {
-            true => rejection.with_hint(hint),
-            false => rejection,
+        status(refusal_details(if is_limited {
+            rejection.with_hint(hint)
+        } else {
+            rejection
         }))
     }
 }

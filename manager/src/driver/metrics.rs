@@ -67,9 +67,12 @@ impl ManagerMetrics {
             !self.update_task(task, |it| std::mem::take(&mut it.must_panic)),
             "planted fault"
         );
-        self.update_task(task, |results| match has_succeeded {
-            true => results.last_success = Some(super::wall_now()),
-            false => results.last_error = Some(super::wall_now()),
+        self.update_task(task, |results| {
+            if has_succeeded {
+                results.last_success = Some(super::wall_now());
+            } else {
+                results.last_error = Some(super::wall_now());
+            }
         });
     }
 

@@ -113,9 +113,10 @@ impl ImageDistributor {
     /// Records that the node has stopped fetching the image. If it succeeded, the node becomes a source.
     pub(crate) fn finish(&self, receiver: &NodeId, image: &str, succeeded: bool) {
         let state = self.state(image);
-        match succeeded {
-            true => lock(&state.distribution).complete(receiver, Instant::now()),
-            false => lock(&state.distribution).remove(receiver),
+        if succeeded {
+            lock(&state.distribution).complete(receiver, Instant::now());
+        } else {
+            lock(&state.distribution).remove(receiver);
         }
         (0..FAN_OUT).for_each(|_| state.source_available.notify_one());
     }

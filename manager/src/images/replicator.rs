@@ -136,9 +136,10 @@ impl ImageReplicator {
         }
         image.holders.retain(|node| is_ready(&self.handle.view(), node));
         let backoff = SCAN_INTERVAL.saturating_mul(2_u32.saturating_pow(image.attempts));
-        let (attempts, delay) = match image.holders.len() < IMAGE_COPIES {
-            true => (image.attempts.saturating_add(1), backoff.min(RECHECK_INTERVAL)),
-            false => (0, RECHECK_INTERVAL),
+        let (attempts, delay) = if image.holders.len() < IMAGE_COPIES {
+            (image.attempts.saturating_add(1), backoff.min(RECHECK_INTERVAL))
+        } else {
+            (0, RECHECK_INTERVAL)
         };
         (image.attempts, image.due) = (attempts, Some(Instant::now() + delay));
         (digest, image)

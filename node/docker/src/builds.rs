@@ -78,9 +78,10 @@ async fn build(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     implicit_cluster::ensure(&app).await?;
     let is_classic = options.all_stages;
     options.no_cache |= is_classic && !has_cache(&app, &request).await?;
-    let mut output = match is_classic {
-        true => Output::classic(request.flag("q"), options.references.clone()),
-        false => Output::buildkit(request.flag("q")),
+    let mut output = if is_classic {
+        Output::classic(request.flag("q"), options.references.clone())
+    } else {
+        Output::buildkit(request.flag("q"))
     };
     let message = |sent| v1::ImageBuildRequest { request: Some(sent) };
     let first = stream::iter([message(BuildInput::Options(options))]);

@@ -70,9 +70,10 @@ pub(crate) fn swarm_error(status: tonic::Status, kind: &str, reference: &str) ->
 /// Like [`swarm_error`], but reports an object that is in use as Swarm does: with status 400 and `phrase`.
 pub(crate) fn in_use_error(status: tonic::Status, kind: &str, reference: &str, phrase: &str) -> ApiError {
     let details = error_details(&status);
-    match details.code() == ErrorCode::InUse {
-        true => with_hint(StatusCode::BAD_REQUEST, phrase, &details.hint),
-        false => swarm_error(status, kind, reference),
+    if details.code() == ErrorCode::InUse {
+        with_hint(StatusCode::BAD_REQUEST, phrase, &details.hint)
+    } else {
+        swarm_error(status, kind, reference)
     }
 }
 

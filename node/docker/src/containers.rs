@@ -255,9 +255,10 @@ async fn get_logs(app: App, request: Request) -> Result<HttpResponse, ApiError> 
             Of::Task(resolved.task_id().unwrap_or_default())
         }
     };
-    let details = match request.flag("details") {
-        true => Some(log_details::LogDetails::of_container(&app, &resolved).await?),
-        false => None,
+    let details = if request.flag("details") {
+        Some(log_details::LogDetails::of_container(&app, &resolved).await?)
+    } else {
+        None
     };
     logs::lines(
         &app,

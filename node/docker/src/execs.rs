@@ -285,9 +285,10 @@ fn already_started(
     }
     let mut output = bytes::BytesMut::new();
     let line = format!("{message}\r\n");
-    match tty {
-        true => output.extend_from_slice(line.as_bytes()),
-        false => frame(&mut output, v1::Stdio::Stdout, line.as_bytes()),
+    if tty {
+        output.extend_from_slice(line.as_bytes());
+    } else {
+        frame(&mut output, v1::Stdio::Stdout, line.as_bytes());
     }
     Ok(session::replay_response(
         upgrade,

@@ -158,15 +158,14 @@ async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
             && (filters.values("reference").is_empty() || !image.references.is_empty())
     });
     images.sort_by_key(|image| std::cmp::Reverse(image.created_at));
-    let usage = match request.flag("shared-size") {
-        true => {
-            local
-                .disk_usage(v1::DiskUsageRequest {})
-                .await?
-                .into_inner()
-                .images
-        }
-        false => Vec::new(),
+    let usage = if request.flag("shared-size") {
+        local
+            .disk_usage(v1::DiskUsageRequest {})
+            .await?
+            .into_inner()
+            .images
+    } else {
+        Vec::new()
     };
     let row = |image: &v1::Image| {
         let mut row = summary(image);

@@ -241,9 +241,10 @@ impl LineEncoder {
     }
 
     fn put(&self, out: &mut BytesMut, stdio: Stdio, data: &[u8]) {
-        match self.tty {
-            true => out.put_slice(data),
-            false => frame(out, stdio, data),
+        if self.tty {
+            out.put_slice(data);
+        } else {
+            frame(out, stdio, data);
         }
     }
 

@@ -169,12 +169,13 @@ async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         request_id: request_id(),
         force: request.flag("force"),
     };
-    let obstacle = match node.spec.role == Role::Manager || node.manager.is_some() {
-        true => format!(
+    let obstacle = if node.spec.role == Role::Manager || node.manager.is_some() {
+        format!(
             "node {id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker \
              before removal"
-        ),
-        false => format!("node {id} is not down and can't be removed"),
+        )
+    } else {
+        format!("node {id} is not down and can't be removed")
     };
     let result = app.shoald.control().remove_node(rpc).await;
     result.map_err(|status| in_use_error(status, "node", id, &obstacle))?;

@@ -168,9 +168,10 @@ impl Request {
 
     /// Returns a boolean parameter, or `default` if it is absent.
     pub(crate) fn flag_or(&self, name: &str, default: bool) -> bool {
-        match self.query.contains_key(name) {
-            true => self.flag(name),
-            false => default,
+        if self.query.contains_key(name) {
+            self.flag(name)
+        } else {
+            default
         }
     }
 

@@ -126,14 +126,15 @@ pub(crate) async fn get(app: &App, reference: String) -> Result<(Service, v1::Se
     let summary = response.into_inner().service.unwrap_or_default();
     let service = to_model(&summary)?;
     // The managers also resolve the names of standalone containers.
-    match service
+    if service
         .spec
         .own
         .as_ref()
         .is_some_and(|standalone| !standalone.listed)
     {
-        true => Err(not_found("service", &reference)),
-        false => Ok((service, summary)),
+        Err(not_found("service", &reference))
+    } else {
+        Ok((service, summary))
     }
 }
 

@@ -149,9 +149,10 @@ impl PendingUpgrade {
         let is_websocket = self.is_websocket;
         let ready = async move {
             let upgraded = TokioIo::new(connection.await.ok()?);
-            Some(match is_websocket {
-                true => Connection::new(websocket::unwrap(upgraded)),
-                false => Connection::new(upgraded),
+            Some(if is_websocket {
+                Connection::new(websocket::unwrap(upgraded))
+            } else {
+                Connection::new(upgraded)
             })
         };
         (self.response, ready)
@@ -240,9 +241,10 @@ impl Connection {
     pub(crate) async fn fail(mut self, error: &ApiError, tty: bool) {
         let mut output = BytesMut::new();
         let text = format!("{}\r\n", error.message);
-        match tty {
-            true => output.extend_from_slice(text.as_bytes()),
-            false => frame(&mut output, Stdio::Stderr, text.as_bytes()),
+        if tty {
+            output.extend_from_slice(text.as_bytes());
+        } else {
+            frame(&mut output, Stdio::Stderr, text.as_bytes());
         }
         drop(self.writer.write_all_buf(&mut output).await);
         self.close().await;
@@ -268,9 +270,10 @@ async fn forward_input(
             return true;
         }
         chunk.truncate(length);
-        let (typed, detached) = match options.tty {
-            true => keys.scan(&chunk),
-            false => (chunk, false),
+        let (typed, detached) = if options.tty {
+            keys.scan(&chunk)
+        } else {
+            (chunk, false)
         };
         if detached {
             return false;
@@ -287,10 +290,12 @@ fn encode_output(out: &mut BytesMut, event: &ExecOutput, options: &AttachOptions
         ExecOutput::Stderr(data) => (Stdio::Stderr, data, options.stderr),
         ExecOutput::Started(_) | ExecOutput::Exit(_) => return,
     };
-    match options.tty || options.unframed {
-        _ if !is_wanted || data.is_empty() => {}
-        true => out.extend_from_slice(data),
-        false => frame(out, stdio, data),
+    if is_wanted && !data.is_empty() {
+        if options.tty || options.unframed {
+            out.extend_from_slice(data);
+        } else {
+            frame(out, stdio, data);
+        }
     }
 }
 
@@ -298,9 +303,10 @@ fn encode_output(out: &mut BytesMut, event: &ExecOutput, options: &AttachOptions
 fn encode_exit_message(out: &mut BytesMut, exit: &ExecExit, options: &AttachOptions) {
     if !exit.message.is_empty() {
         let text = format!("{}\r\n", exit.message).into_bytes();
-        let event = match options.stderr {
-            true => ExecOutput::Stderr(text),
-            false => ExecOutput::Stdout(text),
+        let event = if options.stderr {
+            ExecOutput::Stderr(text)
+        } else {
+            ExecOutput::Stdout(text)
         };
         encode_output(out, &event, options);
     }

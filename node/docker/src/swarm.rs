@@ -196,9 +196,10 @@ async fn leave(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     };
     let result = app.shoald.bootstrap().leave(rpc).await;
     result.map_err(|status| {
-        let phrase = match !force && before.role() == v1::Role::Manager {
-            true => "You are attempting to leave the swarm on a node that is participating as a manager: ",
-            false => "",
+        let phrase = if !force && before.role() == v1::Role::Manager {
+            "You are attempting to leave the swarm on a node that is participating as a manager: "
+        } else {
+            ""
         };
         // Docker clients take this status to mean that the node did not leave.
         let message = format!("{phrase}{}", membership_error(status).message);

@@ -32,9 +32,10 @@ fn config(dir: &Path) -> io::Result<ServerConfig> {
     let certificates = |name: &str| {
         let read = CertificateDer::pem_file_iter(dir.join(name)).and_then(Iterator::collect);
         let read: Vec<CertificateDer<'static>> = read.map_err(|error| failed(name, &error))?;
-        match read.is_empty() {
-            true => Err(failed(name, &"no certificate found")),
-            false => Ok(read),
+        if read.is_empty() {
+            Err(failed(name, &"no certificate found"))
+        } else {
+            Ok(read)
         }
     };
     let mut roots = RootCertStore::empty();

@@ -18,9 +18,10 @@ pub struct Records(OrdSet<Record>);
 impl Records {
     /// Adds a record if `present` is set, and otherwise removes it.
     pub fn set(&mut self, record: Record, present: bool) {
-        match present {
-            true => self.0.insert(record),
-            false => self.0.remove(&record),
+        if present {
+            self.0.insert(record)
+        } else {
+            self.0.remove(&record)
         };
     }
 

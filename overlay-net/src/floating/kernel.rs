@@ -70,20 +70,20 @@ impl Link {
         let mut links = getifaddrs()?.filter_map(|it| Some((*it.address?.as_link_addr()?, it)));
         let found = links.find(|(link, it)| {
             let is_loopback = it.flags.contains(InterfaceFlags::IFF_LOOPBACK);
-            let is_selected = match interface.is_empty() {
-                true => own.iter().any(|it| it.link as usize == link.ifindex()),
-                false => it.interface_name == *interface,
+            let is_selected = if interface.is_empty() {
+                own.iter().any(|it| it.link as usize == link.ifindex())
+            } else {
+                it.interface_name == *interface
             };
             is_selected
                 && it.flags.contains(InterfaceFlags::IFF_RUNNING)
                 && (is_loopback || it.flags.contains(InterfaceFlags::IFF_BROADCAST))
         });
         let (link, it) = found.ok_or_else(|| {
-            io::Error::other(match interface.is_empty() {
-                true => {
-                    format!("no live interface has a subnet that contains {address}; in a cloud, use --hook")
-                }
-                false => format!("{interface:?} is no live Ethernet interface"),
+            io::Error::other(if interface.is_empty() {
+                format!("no live interface has a subnet that contains {address}; in a cloud, use --hook")
+            } else {
+                format!("{interface:?} is no live Ethernet interface")
             })
         })?;
         Ok(Self {

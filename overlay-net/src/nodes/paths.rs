@@ -344,9 +344,10 @@ impl Path {
     }
 
     fn confirming_rounds(&self) -> u32 {
-        match self.quality.has_loss() {
-            true => LOSSY_MTU_CONFIRM_ROUNDS,
-            false => MTU_CONFIRM_ROUNDS,
+        if self.quality.has_loss() {
+            LOSSY_MTU_CONFIRM_ROUNDS
+        } else {
+            MTU_CONFIRM_ROUNDS
         }
     }
 

@@ -139,9 +139,10 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
 /// Returns the rules that admit containers only to the host's open ports.
 fn input_rules(link: &str, family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
     let open_ports = &desired.tables.node.open_host_ports;
-    let open = match open_ports.contains(&crate::desired::ALL_HOST_PORTS) {
-        true => Vec::new(),
-        false => all([protocol_and_port(), vec![Expression::member(OPEN, Register(0))]]),
+    let open = if open_ports.contains(&crate::desired::ALL_HOST_PORTS) {
+        Vec::new()
+    } else {
+        all([protocol_and_port(), vec![Expression::member(OPEN, Register(0))]])
     };
     let accepted = [established(), open].map(|rule| then(rule, &Verdict::Accept));
     let rules = accepted.into_iter().chain(reject(Expression::prohibited(family)));

@@ -219,9 +219,10 @@ fn host_route(node: &NodeNet, link: u32, to: Prefix) -> Route {
         Family::V4 => IpAddr::V4(GATEWAY_V4),
         Family::V6 => IpAddr::V6(GATEWAY_V6),
     };
-    let via = match to == Prefix::host(to.address()) {
-        true => Via::Gateway(link, gateway),
-        false => Via::Fallback(link, gateway),
+    let via = if to == Prefix::host(to.address()) {
+        Via::Gateway(link, gateway)
+    } else {
+        Via::Fallback(link, gateway)
     };
     let source = node.host.iter().find(|address| Family::of(*address) == family);
     Route { to, via, source }

@@ -65,9 +65,10 @@ fn layers<'a>(desired: &'a Desired, scope: &Scope) -> [Layer<'a>; 2] {
         Layer {
             name: INNER_LINK,
             side: Side::Router,
-            others: Cow::Owned(match scope.has_all_nodes() {
-                true => others.inside_mesh(),
-                false => others.inside_mesh_for(&scope.locations),
+            others: Cow::Owned(if scope.has_all_nodes() {
+                others.inside_mesh()
+            } else {
+                others.inside_mesh_for(&scope.locations)
             }),
         },
     ]
@@ -269,9 +270,10 @@ impl Layer<'_> {
 
     /// Returns the source address of the link's datagrams. Behind NAT, the kernel chooses it by the route.
     fn source(&self, tunnel: &Tunnel, observed: &Observed) -> IpAddr {
-        match self.side == Side::Host && tunnel.address.is_ipv4() && is_translated(tunnel, observed) {
-            true => Ipv4Addr::UNSPECIFIED.into(),
-            false => tunnel.address,
+        if self.side == Side::Host && tunnel.address.is_ipv4() && is_translated(tunnel, observed) {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            tunnel.address
         }
     }
 
@@ -326,9 +328,10 @@ pub(super) fn path_mtu(others: &OtherNodes, observed: &Observed, encrypted: bool
     let tunnel = others.tunnel()?;
     // The mesh's path MTU is measured through its inner VXLAN tunnel. Traffic between members bypasses that
     // tunnel, so add its overhead back.
-    let (link, unused) = match encrypted {
-        true => (super::mesh::mtu(tunnel, observed), VXLAN_OVERHEAD_V4),
-        false => (plain_mtu(tunnel, observed), 0),
+    let (link, unused) = if encrypted {
+        (super::mesh::mtu(tunnel, observed), VXLAN_OVERHEAD_V4)
+    } else {
+        (plain_mtu(tunnel, observed), 0)
     };
     let probed = others
         .path_mtus

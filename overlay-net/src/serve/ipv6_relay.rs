@@ -139,9 +139,10 @@ impl Watcher {
             {
                 break;
             }
-            pause = match self.proxies.len() == self.targets.len() {
-                true => MAX_PAUSE.min(pause * 8),
-                false => MAX_PAUSE.min(pause + pause / 8),
+            pause = if self.proxies.len() == self.targets.len() {
+                MAX_PAUSE.min(pause * 8)
+            } else {
+                MAX_PAUSE.min(pause + pause / 8)
             };
         }
         for (_, proxy) in self.proxies.into_values() {

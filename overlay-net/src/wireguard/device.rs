@@ -80,9 +80,10 @@ pub(crate) struct Device {
 impl Device {
     /// Detects which WireGuard implementation to use.
     pub(crate) fn new(config: MeshConfig, router: Namespace) -> Self {
-        let kind = match kernel::is_available() {
-            true => Kind::Kernel,
-            false => Kind::Userspace,
+        let kind = if kernel::is_available() {
+            Kind::Kernel
+        } else {
+            Kind::Userspace
         };
         Self {
             own: config.keys.own().public(),

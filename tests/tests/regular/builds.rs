@@ -257,9 +257,10 @@ fn git_clone_stops_with_build_or_daemon() -> Result<()> {
             .stderr(Stdio::null())
             .spawn()?;
         let mut connection = connections.recv_timeout(WAIT_TIMEOUT)?;
-        match daemon_dies {
-            true => host.kill_daemon()?,
-            false => build.kill()?,
+        if daemon_dies {
+            host.kill_daemon()?
+        } else {
+            build.kill()?
         }
         ensure!(!build.wait()?.success(), "an interrupted build succeeded");
         connection.set_read_timeout(Some(WAIT_TIMEOUT))?;

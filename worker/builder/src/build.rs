@@ -307,12 +307,13 @@ impl Builder<'_> {
                 .key
                 .with_extra(&(described + self.spec.stack.as_deref().unwrap_or_default()))
         );
-        let cached = match self.spec.no_cache {
-            true => None,
-            false => images
+        let cached = if self.spec.no_cache {
+            None
+        } else {
+            images
                 .cached_step(&key)
                 .await
-                .map_err(|error| error_chain(&error))?,
+                .map_err(|error| error_chain(&error))?
         };
         self.report_settings_steps(built, cached.is_some()).await;
         if let Some(digest) = cached {

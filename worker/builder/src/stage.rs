@@ -85,12 +85,13 @@ impl StageBuilder<'_> {
         };
         let key = self.key(&step.action, fetched.as_ref()).await?;
         let images = self.builder.runtime.images();
-        let cached = match self.ignores_cache() {
-            true => None,
-            false => images
+        let cached = if self.ignores_cache() {
+            None
+        } else {
+            images
                 .cached_step(&key.to_string())
                 .await
-                .map_err(|error| error_chain(&error))?,
+                .map_err(|error| error_chain(&error))?
         };
         // Report the preceding settings-only steps (such as ENV) now: they count as cached if this step is.
         self.builder

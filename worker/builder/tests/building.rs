@@ -372,9 +372,10 @@ fn serve(content: &'static str) -> String {
                 .map_while(Result::ok)
                 .take_while(|line| !line.is_empty())
                 .collect();
-            let status = match request[0].contains("/file.txt") {
-                true => "200 OK\r\nLast-Modified: Wed, 21 Oct 2015 07:28:00 GMT",
-                false => "404 Not Found",
+            let status = if request[0].contains("/file.txt") {
+                "200 OK\r\nLast-Modified: Wed, 21 Oct 2015 07:28:00 GMT"
+            } else {
+                "404 Not Found"
             };
             let length = content.len();
             let response = format!(

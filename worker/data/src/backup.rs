@@ -128,9 +128,10 @@ impl<'a> Volume<'a> {
         }
         let contents = self.entries.iter().map(|entry| {
             // A file that has just changed will be copied anyway.
-            match self.job.consistent && entry.is_file() && !entry.is_settled {
-                true => Content::Omitted,
-                false => Content::Live,
+            if self.job.consistent && entry.is_file() && !entry.is_settled {
+                Content::Omitted
+            } else {
+                Content::Live
             }
         });
         let source = self.source(contents.collect(), tree::clock());
@@ -162,13 +163,13 @@ impl<'a> Volume<'a> {
 
     /// Uploads the copies, and returns the verified snapshot of the latest listing.
     fn complete(&mut self, draft: Draft, time: Timestamp) -> Result<SnapshotFile> {
-        let contents = self
-            .entries
-            .iter()
-            .map(|entry| match !entry.is_file() || self.is_in(&draft, entry) {
-                true => Content::InDraft,
-                false => self.copies.content(entry),
-            });
+        let contents = self.entries.iter().map(|entry| {
+            if !entry.is_file() || self.is_in(&draft, entry) {
+                Content::InDraft
+            } else {
+                self.copies.content(entry)
+            }
+        });
         let contents: Vec<_> = contents.collect();
         let is_draft_final = self.entries == draft.source.entries
             && contents.iter().all(|content| matches!(content, Content::InDraft));

@@ -90,9 +90,10 @@ impl Repository {
     pub(crate) fn find_or_create(spec: &model::Repository, chunking: Chunking) -> Result<Self> {
         let backend = Arc::new(Backend::connect(spec)?);
         backend.require_store()?;
-        match backend.exists()? {
-            true => Self::unlock(backend, spec),
-            false => Self::create(backend, spec, chunking),
+        if backend.exists()? {
+            Self::unlock(backend, spec)
+        } else {
+            Self::create(backend, spec, chunking)
         }
     }
 

@@ -246,9 +246,10 @@ fn dashboard_site(old: &Table, config: &ProxyConfig) -> Site {
         .map(|site| &site.routes[0])
         .filter(|route| route.is_dashboard);
     // Neither a route's key nor, after a demotion, the dashboard's may be carried over.
-    let certificate = match before.is_some() && old.config.serves_dashboard == config.serves_dashboard {
-        true => certificate(old, config, &spec),
-        false => certificate(&Table::default(), config, &spec),
+    let certificate = if before.is_some() && old.config.serves_dashboard == config.serves_dashboard {
+        certificate(old, config, &spec)
+    } else {
+        certificate(&Table::default(), config, &spec)
     };
     let route = before.cloned().unwrap_or_else(|| {
         Arc::new(Route {

@@ -63,11 +63,12 @@ impl ProjectFiles {
             .fetcher
             .copy(&self.images, (&reference, &digest), progress)
             .await;
-        match copied.map_err(|error| error_chain(&error))? {
-            true => Ok(()),
-            false => Err(format!(
+        if copied.map_err(|error| error_chain(&error))? {
+            Ok(())
+        } else {
+            Err(format!(
                 "no reachable node has the shipped project files {digest}: deploy the stack again to send them"
-            )),
+            ))
         }
     }
 

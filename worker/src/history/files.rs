@@ -231,9 +231,10 @@ impl HistoryFiles {
 impl Link {
     /// Returns up to which time lines are missing. Of a log that a user has pruned, only the start is known.
     fn deleted_until(&self) -> Option<SystemTime> {
-        match self.path.exists() {
-            true => modified(&self.path.join(log_files::DELETED_MARKER)),
-            false => modified(&self.path),
+        if self.path.exists() {
+            modified(&self.path.join(log_files::DELETED_MARKER))
+        } else {
+            modified(&self.path)
         }
     }
 

@@ -215,9 +215,10 @@ impl LocalService {
             || self
                 .check_image_removal(&request.reference, request.force)
                 .await?;
-        let removed = match names_only {
-            true => images.remove_names(&request.reference).await,
-            false => self.remove_once_released(&request.reference, request.force).await,
+        let removed = if names_only {
+            images.remove_names(&request.reference).await
+        } else {
+            self.remove_once_released(&request.reference, request.force).await
         };
         let removed = removed.map_err(|error| {
             let code = match &error {

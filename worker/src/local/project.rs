@@ -50,9 +50,10 @@ impl LocalService {
         let volumes = self.runtime.volumes();
         let mut labels = volumes.inspect(&request.name).await.map_err(failed)?.labels;
         let seed = labels.remove(PROJECT_SEED_LABEL).unwrap_or_default();
-        let listing = match !request.expected_seed.is_empty() && seed.starts_with(&request.expected_seed) {
-            true => None,
-            false => volumes.listing(&request.name).await.map_err(failed)?,
+        let listing = if !request.expected_seed.is_empty() && seed.starts_with(&request.expected_seed) {
+            None
+        } else {
+            volumes.listing(&request.name).await.map_err(failed)?
         };
         let listing = listing.unwrap_or_default();
         let seeded_digest = labels.remove(SEEDED_DIGEST_LABEL).unwrap_or_default();

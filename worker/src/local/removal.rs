@@ -91,11 +91,16 @@ impl LocalService {
             Err(NeedsError::NoManager(_)) if force => return Ok(false),
             Err(error) => return Err(error.into()),
         };
-        let hint = match need.blocks_removal {
-            true if force && is_tag => return Ok(true),
-            true => "remove its user first, or update it to another image",
-            false if force => return Ok(false),
-            false => "--force removes it, and a rollback that needs it may then be refused",
+        let hint = if need.blocks_removal {
+            if force && is_tag {
+                return Ok(true);
+            }
+            "remove its user first, or update it to another image"
+        } else {
+            if force {
+                return Ok(false);
+            }
+            "--force removes it, and a rollback that needs it may then be refused"
         };
         let message = format!("image {reference} is in use by {}", need.user);
         Err(status(Details::new(ErrorCode::InUse, message).with_hint(hint)))

@@ -167,21 +167,20 @@ fn choose(mut targets: Vec<Target>, reference: &str) -> Result<Target, Status> {
     if let [only] = targets.as_slice() {
         return Ok(only.clone());
     }
-    let details = match targets.is_empty() {
-        true => Details::new(
+    let details = if targets.is_empty() {
+        Details::new(
             ErrorCode::NotFound,
             format!("there is no container {reference:?} on this node"),
         )
         .with_hint(
             "`shoal ps -a` lists a node's containers; a container that was only created must be started \
              first; use --node for another node",
-        ),
-        false => {
-            let names = targets.iter().take(MAX_LISTED).map(Target::full_name);
-            let names = names.collect::<Vec<_>>().join(", ");
-            let message = format!("{reference:?} matches more than one container: {names}");
-            Details::new(ErrorCode::Invalid, message).with_hint("use the full id")
-        }
+        )
+    } else {
+        let names = targets.iter().take(MAX_LISTED).map(Target::full_name);
+        let names = names.collect::<Vec<_>>().join(", ");
+        let message = format!("{reference:?} matches more than one container: {names}");
+        Details::new(ErrorCode::Invalid, message).with_hint("use the full id")
     };
     Err(status(details))
 }

@@ -191,9 +191,10 @@ impl NetworkHub {
     /// Returns the addresses of the clients behind the nodes that are down. Nobody closes their connections.
     pub(crate) async fn lost_clients(&self) -> BTreeSet<IpAddr> {
         let down = self.state().tables().others.down.clone();
-        match down.is_empty() {
-            true => BTreeSet::new(),
-            false => self.overlay.clients_through(down).await,
+        if down.is_empty() {
+            BTreeSet::new()
+        } else {
+            self.overlay.clients_through(down).await
         }
     }
 

@@ -143,11 +143,12 @@ pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
         .filter(|(name, ..)| !runtime.facts().cgroups.has(name));
     let unenforced = missing.map(|(name, kind, text)| NodeProblem {
         what: text.to_owned(),
-        remedy: match runtime.facts().rootless {
-            true => format!("use cgroup v2 with a systemd session whose user@.service has Delegate={name}"),
-            false => format!(
+        remedy: if runtime.facts().rootless {
+            format!("use cgroup v2 with a systemd session whose user@.service has Delegate={name}")
+        } else {
+            format!(
                 "add cgroup_enable={name} to the kernel's command line and reboot, or mount the controller"
-            ),
+            )
         },
         kind: Some(kind),
         ..NodeProblem::default()
@@ -191,9 +192,10 @@ pub(crate) async fn update_description(
                 | replace(&mut description.devices, devices)
                 | replace(&mut description.encryption, encryption_state)
                 | replace(&mut description.paths, paths)
-                | match is_isolated {
-                    true => description.conditions.insert(NodeCondition::DataPathDead),
-                    false => description.conditions.remove(&NodeCondition::DataPathDead),
+                | if is_isolated {
+                    description.conditions.insert(NodeCondition::DataPathDead)
+                } else {
+                    description.conditions.remove(&NodeCondition::DataPathDead)
                 }
         });
         if current {

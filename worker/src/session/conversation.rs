@@ -264,9 +264,10 @@ impl<'a> Session<'a> {
     }
 
     async fn send_heartbeat(&self) -> Result<(), SessionOutcome> {
-        let in_force = match self.has_foreign_tables {
-            true => Position::default(),
-            false => (self.context.applied_position)(),
+        let in_force = if self.has_foreign_tables {
+            Position::default()
+        } else {
+            (self.context.applied_position)()
         };
         let in_force = Some(position_to_wire(in_force));
         self.send_up(Up::Heartbeat(v1::Heartbeat { in_force })).await

@@ -115,9 +115,10 @@ pub struct Links {
 impl AssignedTask {
     /// Returns the ID of the task's container. `attempt` counts the times this node has restarted the task.
     pub fn container(&self, attempt: u32) -> Option<ContainerId> {
-        let format = match self.legacy_container_id {
-            true => ContainerIdFormat::Legacy,
-            false => ContainerIdFormat::Current,
+        let format = if self.legacy_container_id {
+            ContainerIdFormat::Legacy
+        } else {
+            ContainerIdFormat::Current
         };
         crate::tasks::name::container_in(format, &self.id, attempt)
     }

@@ -104,9 +104,10 @@ impl DockerSocket {
 
     /// Removes the mount point `/run/docker.sock` if this node created it.
     pub fn remove_placeholder(&self) -> io::Result<()> {
-        match self.owns_placeholder()? {
-            true => fs::remove_file(placeholder()),
-            false => Ok(()),
+        if self.owns_placeholder()? {
+            fs::remove_file(placeholder())
+        } else {
+            Ok(())
         }
     }
 

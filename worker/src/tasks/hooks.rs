@@ -81,9 +81,10 @@ pub(crate) fn describe_failure(kind: &str, (n, hook): (usize, &Hook), end: &Hook
         None => "was not run".to_owned(),
     };
     let text = format!("{kind}[{n}] ({command}) {outcome}");
-    match output.is_empty() {
-        true => text,
-        false => format!("{text}: {output}"),
+    if output.is_empty() {
+        text
+    } else {
+        format!("{text}: {output}")
     }
 }
 

@@ -321,12 +321,13 @@ impl TaskRuntime for NodeRuntime {
         let creating = Box::pin(self.runtime.create_with(spec, payloads.as_deref()));
         let created = self.creations.run(creating).await;
         drop(placeholder);
-        match created.is_ok() {
-            true => ledger
+        if created.is_ok() {
+            ledger
                 .record_mounts(task)
                 .await
-                .map_err(|error| Failure::new(error.to_string()))?,
-            false => self.docker.release_placeholder(&self.runtime).await,
+                .map_err(|error| Failure::new(error.to_string()))?;
+        } else {
+            self.docker.release_placeholder(&self.runtime).await;
         }
         created.map_err(|error| Failure {
             message: error_chain(&error),

@@ -24,9 +24,12 @@ impl PausedContainers {
     }
 
     pub(crate) fn set(&self, container: &ContainerId, is_paused: bool) {
-        self.paused.send_if_modified(|paused| match is_paused {
-            true => paused.insert(container.clone()),
-            false => paused.remove(container),
+        self.paused.send_if_modified(|paused| {
+            if is_paused {
+                paused.insert(container.clone())
+            } else {
+                paused.remove(container)
+            }
         });
     }
 

@@ -49,9 +49,10 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         };
         let relative = format!("{name}, relative to Docker Compose");
         report.add(figure(name, "ms", times))?;
-        match ratios.is_empty() {
-            true => report.add_unmeasured(&relative)?,
-            false => report.add(figure(&relative, "×", ratios))?,
+        if ratios.is_empty() {
+            report.add_unmeasured(&relative)?;
+        } else {
+            report.add(figure(&relative, "×", ratios))?;
         }
     }
     Ok(())

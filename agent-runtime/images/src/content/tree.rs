@@ -144,9 +144,10 @@ pub fn open_directory(parent: impl AsFd, name: impl rustix::path::Arg) -> Result
 pub fn open_subdir(top: &OwnedFd, path: &Path) -> Result<Option<OwnedFd>, DiskError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
-    let named = match path.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => path,
+    let named = if path.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        path
     };
     match openat2(top, named, flags, Mode::empty(), resolve) {
         Ok(directory) => Ok(Some(directory)),

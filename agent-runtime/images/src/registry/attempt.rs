@@ -377,13 +377,13 @@ struct ErrorEntry {
 fn error_message(body: &[u8]) -> String {
     let text = match serde_json::from_slice::<ErrorBody>(body) {
         Ok(body) => {
-            let messages = body
-                .errors
-                .into_iter()
-                .map(|error| match error.message.is_empty() {
-                    true => error.code,
-                    false => error.message,
-                });
+            let messages = body.errors.into_iter().map(|error| {
+                if error.message.is_empty() {
+                    error.code
+                } else {
+                    error.message
+                }
+            });
             messages.collect::<Vec<_>>().join("; ")
         }
         // Proxies send HTML pages, of which the title is the useful part.

@@ -138,9 +138,10 @@ impl RegistryClient {
                 Ok(digest) => return Ok(digest),
                 Err(attempt) => attempt,
             };
-            let retry = match attempt.retry_after > MAX_RESOLVE_RETRY_AFTER {
-                true => Err(attempt.error),
-                false => backoff(attempt, &mut failures, None, &progress).await,
+            let retry = if attempt.retry_after > MAX_RESOLVE_RETRY_AFTER {
+                Err(attempt.error)
+            } else {
+                backoff(attempt, &mut failures, None, &progress).await
             };
             if let Err(error) = retry {
                 return Err(mirror_failures.with_registry_error(error));

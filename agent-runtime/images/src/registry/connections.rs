@@ -170,9 +170,10 @@ impl Connections {
     }
 
     fn client(&self, key: &ClientKey, certificates: &Certificates) -> Result<Client, RegistryError> {
-        let connect_timeout = match key.is_mirror {
-            true => MIRROR_CONNECT_TIMEOUT,
-            false => CONNECT_TIMEOUT,
+        let connect_timeout = if key.is_mirror {
+            MIRROR_CONNECT_TIMEOUT
+        } else {
+            CONNECT_TIMEOUT
         };
         let tls = trust::config(certificates, key.is_insecure, Arc::clone(&self.provider));
         let proxies = self.settings.proxies.clone();

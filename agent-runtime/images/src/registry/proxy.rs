@@ -81,9 +81,10 @@ pub(super) fn without_login(proxy: &Url) -> String {
 }
 
 fn parse_proxy(text: &str) -> Option<Url> {
-    let url = match text.contains("://") {
-        true => Url::parse(text),
-        false => Url::parse(&format!("http://{text}")),
+    let url = if text.contains("://") {
+        Url::parse(text)
+    } else {
+        Url::parse(&format!("http://{text}"))
     };
     url.ok().filter(|url| matches!(url.scheme(), "http" | "https"))
 }

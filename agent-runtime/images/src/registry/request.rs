@@ -106,13 +106,13 @@ impl RegistryClient {
         let mut url = request.url.clone().unwrap_or_else(|| registry_url.clone());
         let mut authorized = Vec::new();
         for _ in 0..=MAX_REDIRECTS + MAX_CHALLENGES {
-            let connection = match url.origin() == registry_url.origin() {
-                true => registry.clone(),
-                false => self
-                    .connections
+            let connection = if url.origin() == registry_url.origin() {
+                registry.clone()
+            } else {
+                self.connections
                     .for_other_server(&url, &registry)
                     .await
-                    .map_err(AttemptError::permanent)?,
+                    .map_err(AttemptError::permanent)?
             };
             let is_registry = shares_login(&registry_url, &url);
             let tokens = if is_registry { user } else { &self.redirect_tokens };

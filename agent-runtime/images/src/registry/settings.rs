@@ -114,9 +114,10 @@ impl Mirror {
     /// Returns the base URL of the repositories. Registries that mirror others in projects, like Harbor,
     /// serve them under `/v2/PROJECT`.
     pub(super) fn api_base(&self) -> String {
-        match self.url.contains("/v2/") {
-            true => self.url.clone(),
-            false => format!("{}/v2", self.url),
+        if self.url.contains("/v2/") {
+            self.url.clone()
+        } else {
+            format!("{}/v2", self.url)
         }
     }
 }

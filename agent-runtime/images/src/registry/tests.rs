@@ -109,9 +109,10 @@ impl DockerRegistry {
     fn push(&self, image: &OciImage, name: &str) {
         let archive = self.scratch.path().join("image.tar");
         std::fs::write(&archive, oci_archive(image, "x:1")).expect("write");
-        let login: &[String] = match self.with_login {
-            true => &[format!("--dest-creds=ada:{PASSWORD}")],
-            false => &[],
+        let login: &[String] = if self.with_login {
+            &[format!("--dest-creds=ada:{PASSWORD}")]
+        } else {
+            &[]
         };
         let output = Command::new("skopeo")
             .args([
@@ -199,9 +200,10 @@ fn check_events(events: &[ImageEvent], image: &OciImage, digest: &Digest, unpack
                 _ => {}
             }
         }
-        let expected: &[&str] = match unpacked {
-            true => &["waiting", "unpacking", "done"],
-            false => &["waiting", "done"],
+        let expected: &[&str] = if unpacked {
+            &["waiting", "unpacking", "done"]
+        } else {
+            &["waiting", "done"]
         };
         assert_eq!((steps.as_slice(), last), (expected, size), "layer {index}");
     }

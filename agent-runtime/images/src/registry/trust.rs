@@ -24,14 +24,15 @@ pub(super) fn config(
     is_insecure: bool,
     provider: Arc<CryptoProvider>,
 ) -> Result<ClientConfig, Error> {
-    let verifier: Arc<dyn ServerCertVerifier> = match is_insecure {
-        true => Arc::new(NoVerifier(
+    let verifier: Arc<dyn ServerCertVerifier> = if is_insecure {
+        Arc::new(NoVerifier(
             provider.signature_verification_algorithms.supported_schemes(),
-        )),
-        false => Arc::new(PinningVerifier {
+        ))
+    } else {
+        Arc::new(PinningVerifier {
             platform: Verifier::new_with_extra_roots(certificates.roots.clone(), Arc::clone(&provider))?,
             pinned: certificates.roots.clone(),
-        }),
+        })
     };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);

@@ -217,9 +217,10 @@ mod tests {
             let mut builder = Builder::new(Vec::new());
             let mut header = Header::new_gnu();
             header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
-            let kind = match name.ends_with('/') {
-                true => EntryType::Directory,
-                false => EntryType::Regular,
+            let kind = if name.ends_with('/') {
+                EntryType::Directory
+            } else {
+                EntryType::Regular
             };
             header.set_entry_type(kind);
             header.set_mode(0o755);

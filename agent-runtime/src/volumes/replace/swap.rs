@@ -190,9 +190,10 @@ impl Swap {
         if contents(&dir.join(PREVIOUS).join(DATA))?.is_empty() {
             return Ok(());
         }
-        let aside = match copy.is_mount_point {
-            true => self.reserved_name(&copy.path)?,
-            false => unused_name(&copy.path, &self.suffix),
+        let aside = if copy.is_mount_point {
+            self.reserved_name(&copy.path)?
+        } else {
+            unused_name(&copy.path, &self.suffix)
         };
         self.kept.push(copy.name_of(&aside));
         let previous = self.pin(dir, Path::new(PREVIOUS), false)?;
@@ -254,9 +255,10 @@ pub(super) fn disown(volume: &Path) {
 /// Fails if files have appeared in a place that had to be empty.
 fn check_replaceable(copy: &StagedCopy) -> Result<(), DiskError> {
     let data = copy.data();
-    match copy.destination.replaces || contents(&data)?.is_empty() {
-        true => Ok(()),
-        false => Err(io::Error::other("files were written to it during the copy")).on("replace", &data),
+    if copy.destination.replaces || contents(&data)?.is_empty() {
+        Ok(())
+    } else {
+        Err(io::Error::other("files were written to it during the copy")).on("replace", &data)
     }
 }
 

@@ -221,9 +221,10 @@ impl ValueGen {
     }
 
     fn generic_amount(&mut self) -> GenericAmount {
-        match self.flag() {
-            true => GenericAmount::Count(self.number()),
-            false => GenericAmount::Names(self.list(Self::text)),
+        if self.flag() {
+            GenericAmount::Count(self.number())
+        } else {
+            GenericAmount::Names(self.list(Self::text))
         }
     }
 

@@ -47,11 +47,12 @@ impl LocationArgs {
     /// Applies the flags to a location.
     pub(super) fn complete(&self, location: StoreLocation) -> Result<StoreLocation> {
         let StoreLocation::S3(mut bucket) = location else {
-            return match *self == Self::default() {
-                true => Ok(location),
-                false => Err(usage(
+            return if *self == Self::default() {
+                Ok(location)
+            } else {
+                Err(usage(
                     "--endpoint, --region, --virtual-host, --keys-file and --ca-file apply only to s3:// stores",
-                )),
+                ))
             };
         };
         if let Some(endpoint) = &self.endpoint {

@@ -113,9 +113,10 @@ fn check_directory(root: &Path) -> Result<()> {
         return Ok(());
     }
     let name = root.display().to_string();
-    let problem = match name.contains("://") || name.starts_with("git@") || name.ends_with(".git") {
-        true => "is a URL, and remote build contexts are not supported: clone it and specify the directory",
-        false => "is not a directory: a build needs a context directory",
+    let problem = if name.contains("://") || name.starts_with("git@") || name.ends_with(".git") {
+        "is a URL, and remote build contexts are not supported: clone it and specify the directory"
+    } else {
+        "is not a directory: a build needs a context directory"
     };
     Err(usage(format!("{name} {problem}")))
 }

@@ -33,9 +33,10 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
     if managers.any(|manager| manager.entry_version > status.newest_entry_format) {
         return Err(older_manager());
     }
-    let mut text = match response.previous_entry_format < format {
-        true => format!("The upgrade is finalised. The cluster now uses entry format {format}.\n"),
-        false => format!("The cluster already uses the newest entry format, {format}.\n"),
+    let mut text = if response.previous_entry_format < format {
+        format!("The upgrade is finalised. The cluster now uses entry format {format}.\n")
+    } else {
+        format!("The cluster already uses the newest entry format, {format}.\n")
     };
     if !status.outdated_nodes.is_empty() {
         text += &format!("These nodes still run an older version: {}\n", outdated(&status));

@@ -165,9 +165,10 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
     };
     let settings = settings(&spec)?;
     let urls: Vec<_> = settings.external_cas.iter().map(|ca| ca.url.as_str()).collect();
-    let certificates = match urls.is_empty() {
-        true => format!("live {life}"),
-        false => format!("signed by {}", urls.join(", ")),
+    let certificates = if urls.is_empty() {
+        format!("live {life}")
+    } else {
+        format!("signed by {}", urls.join(", "))
     };
     let interval = settings.snapshot_interval;
     let kept = settings.max_snapshots.max(1);

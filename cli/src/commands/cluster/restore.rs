@@ -96,12 +96,15 @@ pub(crate) async fn run(client: &Client, args: RestoreArgs) -> Result<()> {
         response = bootstrap.restore(ReceiverStream::new(parts)) => response,
         Err(error) = send(sender, options, file) => return Err(error).with_context(cannot_read),
     };
-    let restored = response.map_err(|status| match is_unsupported(&status) {
-        true => hinted(
-            "the daemon cannot restore a cluster",
-            "Run the command on the machine that will be the manager.",
-        ),
-        false => rpc_error(status),
+    let restored = response.map_err(|status| {
+        if is_unsupported(&status) {
+            hinted(
+                "the daemon cannot restore a cluster",
+                "Run the command on the machine that will be the manager.",
+            )
+        } else {
+            rpc_error(status)
+        }
     });
     print_next_steps(&connection, restored?.into_inner(), args.as_new_cluster).await
 }
@@ -142,12 +145,13 @@ async fn print_next_steps(
         report(&restored.summary.unwrap_or_default()),
         restored.node_id
     ))?;
-    let survivors = match is_rehearsal {
-        true => "It is separate from the original, and only reads the backup stores.".to_owned(),
-        false => format!(
+    let survivors = if is_rehearsal {
+        "It is separate from the original, and only reads the backup stores.".to_owned()
+    } else {
+        format!(
             "On each node that has survived, run `shoal cluster rejoin {}`.",
             manager_address(connection).await?
-        ),
+        )
     };
     print(&format!(
         "\nThe cluster is on hold: no task starts or ends, and nothing is backed up.\n{survivors}\n\

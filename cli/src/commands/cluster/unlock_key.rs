@@ -35,8 +35,9 @@ pub(crate) async fn run(client: &Client, args: UnlockKeyArgs) -> Result<()> {
 /// Adds a warning to an error if the command may have created a key. Managers use a new key as soon as it is
 /// stored, even if the command fails before printing it.
 pub(super) fn warn_about_new_key(creates_key: bool, outcome: Result<()>) -> Result<()> {
-    outcome.map_err(|error| match creates_key {
-        true => Hinted {
+    outcome.map_err(|error| {
+        if creates_key {
+            Hinted {
             // Use the original error as the message, including any hint that it ends with.
             message: format!("{error:#}"),
             hint:
@@ -44,8 +45,10 @@ pub(super) fn warn_about_new_key(creates_key: bool, outcome: Result<()>) -> Resu
                  manager restarts."
                     .to_owned(),
         }
-        .into(),
-        false => error,
+        .into()
+        } else {
+            error
+        }
     })
 }
 

@@ -148,12 +148,13 @@ fn resolve_source(from: &str, follow_link: bool) -> Result<(PathBuf, CopySource)
             .unwrap_or(".".as_ref())
             .to_owned(),
     };
-    let name = match is_contents {
-        true => ".".to_owned(),
-        false => named
+    let name = if is_contents {
+        ".".to_owned()
+    } else {
+        named
             .into_string()
             .ok()
-            .with_context(|| format!("the name of {from} is not valid UTF-8"))?,
+            .with_context(|| format!("the name of {from} is not valid UTF-8"))?
     };
     if is_contents && !metadata.is_dir() {
         return Err(hinted(format!("{from} is not a directory"), ""));

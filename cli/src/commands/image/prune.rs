@@ -33,9 +33,10 @@ pub(super) async fn run(client: &Client, args: PruneArgs) -> Result<()> {
     filter.check(&["dangling", "label", "label!", "until"])?;
     let dangling = filter.values("dangling");
     let all = args.all || dangling.iter().any(|value| value == "false" || value == "0");
-    let scope = match all {
-        true => "all images that no container, service or retained revision uses",
-        false => "all dangling images",
+    let scope = if all {
+        "all images that no container, service or retained revision uses"
+    } else {
+        "all dangling images"
     };
     if !args.force && !confirm(&format!("WARNING! This will remove {scope}."))? {
         return Ok(());

@@ -25,9 +25,10 @@ pub(crate) struct PullArgs {
 
 pub(crate) async fn run(client: &Client, args: PullArgs) -> Result<()> {
     let connection = client.connect().await?;
-    let references = match args.all_tags {
-        true => list_tags(&connection, &args.reference).await?,
-        false => vec![args.reference.clone()],
+    let references = if args.all_tags {
+        list_tags(&connection, &args.reference).await?
+    } else {
+        vec![args.reference.clone()]
     };
     for reference in references {
         let request = v1::ImagePullRequest {

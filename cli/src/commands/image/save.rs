@@ -67,13 +67,15 @@ async fn write(mut stream: Streaming<ImageBytes>, mut sink: impl FnMut(&[u8]) ->
 async fn write_file(stream: Streaming<ImageBytes>, path: &Path) -> Result<()> {
     // Write directly to special files such as `/dev/stdout`.
     let is_special = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
-    let staged = match is_special {
-        true => path.to_owned(),
-        false => temp_path(path)?,
+    let staged = if is_special {
+        path.to_owned()
+    } else {
+        temp_path(path)?
     };
-    let opened = match is_special {
-        true => File::options().write(true).open(&staged),
-        false => File::create_new(&staged),
+    let opened = if is_special {
+        File::options().write(true).open(&staged)
+    } else {
+        File::create_new(&staged)
     };
     let display = path.display();
     let mut file = opened.with_context(|| format!("cannot write {display}"))?;

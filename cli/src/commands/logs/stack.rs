@@ -87,9 +87,10 @@ pub(crate) async fn run(client: &Client, StackLogsArgs { options, stack }: Stack
         prefix,
     };
     let logs = StackLogs::new(&connection, &stack, options, view);
-    match logs.options.follow {
-        true => logs.follow(false).await,
-        false => logs.print().await,
+    if logs.options.follow {
+        logs.follow(false).await
+    } else {
+        logs.print().await
     }
 }
 
@@ -238,9 +239,10 @@ impl<'a> StackLogs<'a> {
                 count,
             };
         }
-        match self.view.hidden_tasks.contains(&batch.task) {
-            true => Ok(()),
-            false => self.printer.borrow_mut().print(Some(Response::Lines(batch))),
+        if self.view.hidden_tasks.contains(&batch.task) {
+            Ok(())
+        } else {
+            self.printer.borrow_mut().print(Some(Response::Lines(batch)))
         }
     }
 

@@ -31,9 +31,10 @@ pub(crate) struct VerifyArgs {}
 
 pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
     // An operator has turned IPv6 off on purpose.
-    match check(client, |kind| kind == Some(NodeProblemKind::NoIpv6)).await? {
-        true => Ok(()),
-        false => Err(Exit(1).into()),
+    if check(client, |kind| kind == Some(NodeProblemKind::NoIpv6)).await? {
+        Ok(())
+    } else {
+        Err(Exit(1).into())
     }
 }
 

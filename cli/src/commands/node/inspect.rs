@@ -43,9 +43,10 @@ pub(crate) struct InspectArgs {
 pub(crate) async fn run(client: &Client, args: InspectArgs) -> Result<()> {
     let connection = client.connect().await?;
     let lookup = Lookup::resolve(args.nodes, async |reference| find(&connection, reference).await).await;
-    match args.pretty {
-        true => lookup.print_pretty(|summary| pretty(summary, now())),
-        false => lookup.print(&args.format, json),
+    if args.pretty {
+        lookup.print_pretty(|summary| pretty(summary, now()))
+    } else {
+        lookup.print(&args.format, json)
     }
 }
 

@@ -45,9 +45,10 @@ pub(super) async fn run<N: PayloadType>(client: &Client, args: InspectArgs<N>) -
         find(&connection, N::KIND, reference).await
     })
     .await;
-    match args.pretty {
-        true => lookup.print_pretty(|summary| pretty(summary, now())),
-        false => lookup.print(&args.format, json),
+    if args.pretty {
+        lookup.print_pretty(|summary| pretty(summary, now()))
+    } else {
+        lookup.print(&args.format, json)
     }
 }
 

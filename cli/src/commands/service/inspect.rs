@@ -41,9 +41,10 @@ pub(crate) async fn run(client: &Client, args: InspectArgs) -> Result<()> {
         find(&connection, reference).await
     })
     .await;
-    match args.pretty {
-        true => lookup.print_pretty(|summary| pretty(summary, now())),
-        false => lookup.print(&args.format, json),
+    if args.pretty {
+        lookup.print_pretty(|summary| pretty(summary, now()))
+    } else {
+        lookup.print(&args.format, json)
     }
 }
 

@@ -64,9 +64,10 @@ pub(super) async fn show(
         .await
         .map_err(rpc_error)?
         .into_inner();
-    let omitted = match range.is_given() {
-        true => 0,
-        false => timeline.entries.len().saturating_sub(RECENT_ENTRIES),
+    let omitted = if range.is_given() {
+        0
+    } else {
+        timeline.entries.len().saturating_sub(RECENT_ENTRIES)
     };
     let mut listing = Listing::new(COLUMNS);
     for entry in timeline.entries.into_iter().skip(omitted) {

@@ -343,8 +343,8 @@ pub(super) async fn pin_to_node(
         if !images.contains(image) {
             continue;
         }
-        let digest = match connection.is_confined().await {
-            true => Some(
+        let digest = if connection.is_confined().await {
+            Some(
                 connection
                     .local()
                     .image_resolve(v1::ImageResolveRequest {
@@ -354,8 +354,9 @@ pub(super) async fn pin_to_node(
                     .map_err(rpc_error)?
                     .into_inner()
                     .digest,
-            ),
-            false => local_image(connection, image).await?.map(|it| it.digest),
+            )
+        } else {
+            local_image(connection, image).await?.map(|it| it.digest)
         };
         let Some(digest) = digest.filter(|it| !it.is_empty()) else {
             return Err(hinted(

@@ -400,7 +400,9 @@ async fn review_target(
     omissions: &mut Omissions,
 ) -> Result<bool> {
     let mut unsent = project::local_absolute_binds(spec, &loaded.project_dir, &loaded.project_binds);
-    unsent.retain(|_| !args.host_paths);
+    if args.host_paths {
+        unsent.clear();
+    }
     let matters =
         loaded.implicit_override.is_some() || !loaded.project_binds.is_empty() || !unsent.is_empty();
     let is_remote = matters && project::is_remote(connection, &loaded.project_dir).await;

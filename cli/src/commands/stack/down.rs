@@ -81,14 +81,15 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
     };
     let loaded = needs_files.then(load).transpose()?.unwrap_or_default();
     let (removed, kept) = choose(&mut destination, options).await?;
-    let volumes = match options.volumes {
-        true => confirmed_volumes(
+    let volumes = if options.volumes {
+        confirmed_volumes(
             &mut destination,
             declared_volumes(&loaded, options),
             &kept,
             options.force,
-        )?,
-        false => BTreeSet::new(),
+        )?
+    } else {
+        BTreeSet::new()
     };
     if options.timeout.is_some() || !kept.is_empty() {
         lifecycle::stop_in_order(&destination, &removed, options.timeout).await?;
@@ -231,12 +232,13 @@ fn confirmed_volumes(
         !names.contains("{{"),
         "a volume's name is a template: omit --volumes, and use `shoal volume rm`"
     );
-    match confirm_or_require_force(
+    if confirm_or_require_force(
         force || is_dev || volumes.is_empty(),
         &format!("the data in {names}"),
     )? {
-        true => Ok(volumes),
-        false => Err(Exit(1).into()),
+        Ok(volumes)
+    } else {
+        Err(Exit(1).into())
     }
 }
 

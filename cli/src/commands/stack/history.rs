@@ -40,9 +40,10 @@ pub(crate) async fn run(client: &Client, args: HistoryArgs) -> Result<()> {
     let mut listing = Listing::new(COLUMNS);
     let mut statuses = ["current", "previous"].into_iter();
     for (age, revision) in history.revisions.iter().rev().enumerate() {
-        let status = match age > 0 && revision.failed {
-            true => "failed",
-            false => statuses.next().unwrap_or_default(),
+        let status = if age > 0 && revision.failed {
+            "failed"
+        } else {
+            statuses.next().unwrap_or_default()
         };
         listing.push(vec![
             revision.number.into(),

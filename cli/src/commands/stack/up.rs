@@ -330,16 +330,17 @@ async fn watch(mut destination: Destination, options: UpOptions) -> Result<()> {
         note_line("Watching for changes. Ctrl-C leaves the stack running, and `shoal down` removes it.");
         let rebuild = async |names: Vec<String>| {
             // Until the project has started once, any change may be the correction that it needs.
-            let options = match is_complete {
-                true => UpOptions {
+            let options = if is_complete {
+                UpOptions {
                     services: names,
                     no_deps: true,
                     force_recreate: false,
                     renew_anon_volumes: false,
                     no_recreate: false,
                     ..options.clone()
-                },
-                false => options.clone(),
+                }
+            } else {
+                options.clone()
             };
             let services = deploy(&mut destination, &options).await?;
             startup::wait(&destination, &services, Goal::Started).await?;

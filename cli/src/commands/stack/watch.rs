@@ -166,7 +166,9 @@ impl ActiveRule {
         if copies {
             self.changed.extend(changes.iter().cloned());
         }
-        self.failed.retain(|_| changes.is_empty());
+        if !changes.is_empty() {
+            self.failed.clear();
+        }
         for path in &changes {
             self.removals.remove(&self.target(path));
         }
@@ -209,9 +211,10 @@ impl ActiveRule {
                     &self.changed
                 }
                 .clone();
-                match tolerate(self.copy(&destination.client, container.task, &paths).await)? {
-                    true => self.synced.insert(id.clone()),
-                    false => self.failed.insert(id.clone()),
+                if tolerate(self.copy(&destination.client, container.task, &paths).await)? {
+                    self.synced.insert(id.clone())
+                } else {
+                    self.failed.insert(id.clone())
                 };
             }
         }

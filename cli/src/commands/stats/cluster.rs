@@ -26,9 +26,10 @@ pub(super) async fn run(client: &Client, args: StatsArgs) -> Result<()> {
             ..v1::ListTasksRequest::default()
         };
         let text = listing(list_tasks(&connection, request).await?, &usage, args.no_trunc).render(&list)?;
-        match stdout_is_terminal() && !args.no_stream {
-            true => draw(&text, std::mem::take(&mut is_first))?,
-            false => print(&text)?,
+        if stdout_is_terminal() && !args.no_stream {
+            draw(&text, std::mem::take(&mut is_first))?;
+        } else {
+            print(&text)?;
         }
         if let Some(notice) = missing_notice(&usage) {
             note(&notice);

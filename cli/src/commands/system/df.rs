@@ -30,8 +30,9 @@ pub(super) async fn run(client: &Client, args: DfArgs) -> Result<()> {
         format: args.format,
         quiet: false,
     };
-    match args.verbose {
-        false => print(&summary(&usage).render(&list)?),
-        true => print(&details(&usage, now())?),
+    if args.verbose {
+        print(&details(&usage, now())?)
+    } else {
+        print(&summary(&usage).render(&list)?)
     }
 }

@@ -75,9 +75,10 @@ fn warning(args: &PruneArgs) -> String {
     if args.volumes {
         text.push_str("  - all anonymous volumes not used by at least one container\n");
     }
-    text.push_str(match args.all {
-        true => "  - all images that no container, service or retained revision uses\n",
-        false => "  - all dangling images\n",
+    text.push_str(if args.all {
+        "  - all images that no container, service or retained revision uses\n"
+    } else {
+        "  - all dangling images\n"
     });
     if !args.filter.is_empty() {
         text.push_str("as far as the filters match\n");

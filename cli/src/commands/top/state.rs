@@ -79,9 +79,10 @@ impl TopState {
         match update {
             // Windows also reports the release of a key.
             Update::Terminal(Event::Key(key)) if key.kind != KeyEventKind::Release => {
-                return match key.modifiers == KeyModifiers::CONTROL {
-                    true => (key.code == KeyCode::Char('c')).then_some(Action::Quit),
-                    false => self.press(key.code),
+                return if key.modifiers == KeyModifiers::CONTROL {
+                    (key.code == KeyCode::Char('c')).then_some(Action::Quit)
+                } else {
+                    self.press(key.code)
                 };
             }
             Update::Terminal(_) => {}

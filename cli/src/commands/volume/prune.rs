@@ -34,9 +34,10 @@ pub(super) async fn run(client: &Client, args: PruneArgs) -> Result<()> {
         .iter()
         .any(|value| value == "true" || value == "1");
     let all = args.all || by_filter;
-    let scope = match all {
-        true => "all volumes that no container or service uses, including their data",
-        false => "all anonymous volumes that no container uses, including their data",
+    let scope = if all {
+        "all volumes that no container or service uses, including their data"
+    } else {
+        "all anonymous volumes that no container uses, including their data"
     };
     if !confirm_or_require_force(args.force, scope)? {
         return Ok(());

@@ -79,9 +79,10 @@ pub(super) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     }
     let connection = client.connect().await?;
     if has_backup {
-        let request = match args.backup_rm {
-            true => v1::SetVolumeSettingsRequest::default(),
-            false => args.backup.settings(&connection, &args.name).await?,
+        let request = if args.backup_rm {
+            v1::SetVolumeSettingsRequest::default()
+        } else {
+            args.backup.settings(&connection, &args.name).await?
         };
         print_warnings(&save(&connection, &args.name, request).await?);
     }
@@ -150,12 +151,13 @@ impl BackupFlags {
             ..self.clone()
         }
         .is_empty();
-        let policy = match changes_policy {
-            true => Some(
+        let policy = if changes_policy {
+            Some(
                 self.apply(current.effective_policy.map(TryInto::try_into).transpose()?)?
                     .into(),
-            ),
-            false => current.policy,
+            )
+        } else {
+            current.policy
         };
         Ok(v1::SetVolumeSettingsRequest {
             policy,

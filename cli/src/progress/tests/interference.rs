@@ -16,9 +16,10 @@ fn removed_service_fails_unless_it_removes_itself() {
             let mut world = World::new(1);
             world.service.spec.lifecycle.is_removed_at_end = removes_itself;
             world.send_service();
-            let events = match during_reconnect {
-                true => vec![WatchEvent::Reset, SNAPSHOT_END],
-                false => vec![WatchEvent::ServiceRemoved(world.service.id.to_string())],
+            let events = if during_reconnect {
+                vec![WatchEvent::Reset, SNAPSHOT_END]
+            } else {
+                vec![WatchEvent::ServiceRemoved(world.service.id.to_string())]
             };
             for event in events {
                 world.progress.handle(event, world.clock);

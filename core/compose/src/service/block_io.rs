@@ -52,9 +52,10 @@ fn read_device(reader: &mut Reader<'_>, field: &Field<'_>, list: &str) -> Option
             "weight" => setting = Some(DeviceSetting::Weight(weight(reader, &inner))),
             // The only remaining key is `rate`.
             _ => {
-                let rate = match list.ends_with("_bps") {
-                    true => reader.bytes(&inner).map(|bytes| bytes.0),
-                    false => reader.parsed(&inner, "a number of operations per second"),
+                let rate = if list.ends_with("_bps") {
+                    reader.bytes(&inner).map(|bytes| bytes.0)
+                } else {
+                    reader.parsed(&inner, "a number of operations per second")
                 };
                 setting = Some(DeviceSetting::Rate(rate.filter(|rate| *rate != 0)));
             }

@@ -67,12 +67,11 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>
     let mut build = Build::default();
     let mut context = ".".to_owned();
     let mut dockerfile = None;
-    let entries = match field.is_mapping() {
-        true => reader.entries(field, keys::BUILD),
-        false => {
-            context = reader.text(field).unwrap_or_default();
-            Vec::new()
-        }
+    let entries = if field.is_mapping() {
+        reader.entries(field, keys::BUILD)
+    } else {
+        context = reader.text(field).unwrap_or_default();
+        Vec::new()
     };
     for (key, inner) in entries {
         match key {
@@ -102,9 +101,10 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>
         }
     }
     let home = scope.environment.get("HOME").map_or("/", String::as_str);
-    build.context = match is_remote_context(&context) {
-        true => context,
-        false => paths::absolute(&context, scope.project_dir, home),
+    build.context = if is_remote_context(&context) {
+        context
+    } else {
+        paths::absolute(&context, scope.project_dir, home)
     };
     if let (Some((_, field)), true) = (&dockerfile, build.dockerfile_inline.is_some()) {
         reader.error(

@@ -242,25 +242,23 @@ fn check_static_address(
     let subnets: Vec<_> = subnets
         .filter(|subnet| subnet.addr().is_ipv4() == address.is_ipv4())
         .collect();
-    match subnets.iter().any(|subnet| subnet.contains(&address)) {
-        true => true,
-        false if !subnets.is_empty() => {
-            let subnets: Vec<_> = subnets.iter().map(ToString::to_string).collect();
-            let message = format!(
-                "expected an address in {}, the subnet of {network}, found {address}",
-                subnets.join(" or ")
-            );
-            reader.error(field, message);
-            false
-        }
-        false => {
-            let message = format!(
-                "ignored: the network {network} declares no subnet for this address \
+    if subnets.iter().any(|subnet| subnet.contains(&address)) {
+        true
+    } else if !subnets.is_empty() {
+        let subnets: Vec<_> = subnets.iter().map(ToString::to_string).collect();
+        let message = format!(
+            "expected an address in {}, the subnet of {network}, found {address}",
+            subnets.join(" or ")
+        );
+        reader.error(field, message);
+        false
+    } else {
+        let message = format!(
+            "ignored: the network {network} declares no subnet for this address \
                  (ipam.config.subnet)"
-            );
-            reader.warn(field, message);
-            false
-        }
+        );
+        reader.warn(field, message);
+        false
     }
 }
 

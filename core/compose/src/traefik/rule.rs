@@ -25,9 +25,10 @@ pub(super) struct Pattern {
 impl Pattern {
     /// Returns whether all paths of `other` match.
     pub(super) fn covers(&self, other: &Self) -> bool {
-        match self.is_exact {
-            true => other.is_exact && other.path == self.path,
-            false => other.path.starts_with(&self.path),
+        if self.is_exact {
+            other.is_exact && other.path == self.path
+        } else {
+            other.path.starts_with(&self.path)
         }
     }
 }

@@ -30,9 +30,10 @@ pub(super) fn write_configs(network: &Network, dialect: Dialect) -> Value {
         .filter(|subnet| !subnets.contains(subnet))
         .collect();
     subnets.extend(hidden);
-    let gateways = match spec.host_gateways {
-        true => gateways(network),
-        false => spec.gateways.clone(),
+    let gateways = if spec.host_gateways {
+        gateways(network)
+    } else {
+        spec.gateways.clone()
     };
     list(subnets, |subnet| {
         let gateway = gateways.iter().find(|gateway| subnet.contains(*gateway));

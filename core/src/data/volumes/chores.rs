@@ -106,13 +106,14 @@ fn stale_copies(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {
         let node = holds::stale_node(view, volume, copy)?;
         let name = volume.name.clone();
         let id = node.id.clone();
-        Some(match reports(node, &name) {
-            true => Chore::SetAside {
+        Some(if reports(node, &name) {
+            Chore::SetAside {
                 name,
                 node: id,
                 reason: copy.reason,
-            },
-            false => Chore::Propose(VolumeChange::ClearStale { name, node: id }),
+            }
+        } else {
+            Chore::Propose(VolumeChange::ClearStale { name, node: id })
         })
     });
     copies.collect()

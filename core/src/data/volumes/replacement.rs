@@ -124,9 +124,12 @@ impl Replacement {
         if let Some(ending) = self.interruption(view) {
             return Action::End(ending);
         }
-        let wait = |limit: Duration, error: &str| match now.since(self.since) < limit {
-            true => Action::Wait,
-            false => Action::End(Ending::Fail(error.to_owned())),
+        let wait = |limit: Duration, error: &str| {
+            if now.since(self.since) < limit {
+                Action::Wait
+            } else {
+                Action::End(Ending::Fail(error.to_owned()))
+            }
         };
         match self.steps.first() {
             Some(Step::Run(job)) => Action::Run(*job),
@@ -161,9 +164,10 @@ impl Replacement {
     /// Returns how the attempt ends if the result of its job is unknown.
     pub fn lose_contact(&self, view: &StoreView, error: String) -> Ending {
         let is_installing = !self.steps.contains(&Step::Record(OperationStep::Installing));
-        match is_installing && self.must_finish(view) {
-            true => Ending::Retry(error),
-            false => Ending::Fail(error),
+        if is_installing && self.must_finish(view) {
+            Ending::Retry(error)
+        } else {
+            Ending::Fail(error)
         }
     }
 

@@ -92,9 +92,10 @@ pub(super) fn location(
     };
     let all_colocated = project_volume.is_some() || sharers.iter().any(has_project_volume);
     let assigned = sharers.iter().find_map(|sharer| {
-        let location = match all_colocated {
-            true => first_assigned(view, view.tasks_of_service(&sharer.service.id), &sharer.name),
-            false => first_assigned(view, view.tasks_of_slot(&sharer.service.id, slot), &sharer.name),
+        let location = if all_colocated {
+            first_assigned(view, view.tasks_of_service(&sharer.service.id), &sharer.name)
+        } else {
+            first_assigned(view, view.tasks_of_slot(&sharer.service.id, slot), &sharer.name)
         }?;
         (DataName::parse(&sharer.name).is_volume() || leads(view, sharer, &location, service))
             .then(|| sharer.at(location))

@@ -135,9 +135,10 @@ fn check_count(function: &str, count: usize) -> Result<(), String> {
         "eq" => (2..=usize::MAX, "at least 2"),
         _ => (1..=usize::MAX, "at least 1"),
     };
-    match allowed.contains(&count) {
-        true => Ok(()),
-        false => Err(format!("{function} takes {expected} values, found {count}")),
+    if allowed.contains(&count) {
+        Ok(())
+    } else {
+        Err(format!("{function} takes {expected} values, found {count}"))
     }
 }
 

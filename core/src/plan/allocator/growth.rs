@@ -47,9 +47,10 @@ pub(super) fn grow(view: &StoreView, network: &Network) -> Result<Option<Network
     let mut grown = network.clone();
     let subnet = next_subnet(view, network, &cluster.spec.pools)?;
     grown.status.more.push(subnet.into());
-    match capacity(&grown) > before {
-        true => Ok(Some(grown)),
-        false => Err(GrowthBlocker::Ipv6Full),
+    if capacity(&grown) > before {
+        Ok(Some(grown))
+    } else {
+        Err(GrowthBlocker::Ipv6Full)
     }
 }
 

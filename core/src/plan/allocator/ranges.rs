@@ -164,9 +164,12 @@ pub(crate) fn dynamic_ranges(network: &Network) -> Vec<(u32, u32)> {
     let gateways = gateways(network);
     let excluded = gateways.iter().chain(spec.aux_addresses.keys());
     for number in excluded.filter_map(|address| number(network, *address)) {
-        let around = |(first, last): (u32, u32)| match (first..=last).contains(&number) {
-            true => [(first, number - 1), (number.saturating_add(1), last)],
-            false => [(first, last), (1, 0)],
+        let around = |(first, last): (u32, u32)| {
+            if (first..=last).contains(&number) {
+                [(first, number - 1), (number.saturating_add(1), last)]
+            } else {
+                [(first, last), (1, 0)]
+            }
         };
         runs = runs.into_iter().flat_map(around).collect();
         runs.retain(|(first, last)| first <= last);

@@ -142,9 +142,10 @@ fn written_by<'a>(view: &StoreView, services: impl Iterator<Item = &'a Service>)
     let slot = Slot::Replica(1);
     let mut found = BTreeMap::new();
     for service in services.filter(|service| volumes::writers::writes(&service.spec.task.container)) {
-        let locations = match service.spec.mode.is_global() {
-            true => Vec::new(),
-            false => volumes::locations_of_slot(view, service, &slot, &service.spec.task),
+        let locations = if service.spec.mode.is_global() {
+            Vec::new()
+        } else {
+            volumes::locations_of_slot(view, service, &slot, &service.spec.task)
         };
         let node = locations.first().and_then(|location| view.node(&location.node));
         for (name, _) in writable_mounts(&service.spec.task.container) {

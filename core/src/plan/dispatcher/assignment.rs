@@ -210,9 +210,12 @@ pub fn payload_contents(
     let stored: Vec<&PayloadContent> = versions.iter().map(|version| &version.content).collect();
     let context = TemplateContext::for_task(view, task);
     let payloads = templates::PayloadContext::new(&revision.task.container, &stored, context);
-    let expanded = versions.iter().map(|version| match version.template {
-        true => payloads.expand(&version.content).map_err(reject),
-        false => Ok(version.content.clone()),
+    let expanded = versions.iter().map(|version| {
+        if version.template {
+            payloads.expand(&version.content).map_err(reject)
+        } else {
+            Ok(version.content.clone())
+        }
     });
     expanded.collect()
 }

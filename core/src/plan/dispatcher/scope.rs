@@ -86,9 +86,10 @@ pub(super) fn table_network(network: &Network) -> TableNetwork {
         name: network.spec.name.clone(),
         v4: if is_overlay { network.status.v4 } else { None },
         v6: if is_overlay { network.status.v6 } else { None },
-        more: match is_overlay {
-            true => network.status.more.clone(),
-            false => Vec::new(),
+        more: if is_overlay {
+            network.status.more.clone()
+        } else {
+            Vec::new()
         },
         internal: network.spec.internal,
         ingress: network.spec.ingress,
@@ -99,9 +100,10 @@ pub(super) fn table_network(network: &Network) -> TableNetwork {
         local: network.spec.is_local() && network.stack.is_none(),
         isolated: spec.is_isolated(),
         mtu: spec.mtu(),
-        host_gateways: match spec.host_gateways && is_overlay && !spec.internal {
-            true => gateways(network),
-            false => Vec::new(),
+        host_gateways: if spec.host_gateways && is_overlay && !spec.internal {
+            gateways(network)
+        } else {
+            Vec::new()
         },
     }
 }

@@ -135,9 +135,10 @@ impl<'a> TaskEntries<'a> {
 
     /// Returns the entries that belong in a node's tables.
     fn for_node(&self, node: &NodeId, scope: &Scope) -> SeenEntries<'_> {
-        match scope.has_endpoint(node, self.context.task, self.context.service) {
-            true => self.seen_by(node),
-            false => (None, None),
+        if scope.has_endpoint(node, self.context.task, self.context.service) {
+            self.seen_by(node)
+        } else {
+            (None, None)
         }
     }
 }

@@ -297,9 +297,10 @@ fn restart_ended(draft: &mut Draft<'_>, service: &Service, task: &Task) {
 /// Stops an evicted task and replaces it. An eviction counts as no restart attempt and adds no delay.
 pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, eviction: Eviction) {
     let policy = policy(draft.view(), task);
-    match eviction == Eviction::NodeDown {
-        true => adoption::disconnect(draft, task),
-        false => stop(draft, task, DesiredState::Shutdown, eviction.message()),
+    if eviction == Eviction::NodeDown {
+        adoption::disconnect(draft, task);
+    } else {
+        stop(draft, task, DesiredState::Shutdown, eviction.message());
     }
     // A standalone container's next task reuses this one's files, so it is created only after this one has
     // finished.
@@ -313,9 +314,10 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
         || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {
         // The task's own revision would mount reassigned data again.
-        let inherited = match eviction == Eviction::DataReassigned {
-            true => InheritedState::default(),
-            false => inherited_on_move(draft.view(), service, task),
+        let inherited = if eviction == Eviction::DataReassigned {
+            InheritedState::default()
+        } else {
+            inherited_on_move(draft.view(), service, task)
         };
         create(draft, service, &task.slot, inherited);
     }

@@ -77,7 +77,9 @@ impl<'a> Moves<'a> {
                 groups.push(group);
             }
             // The replicas of a paused node count for its groups, but stay.
-            replicas.retain(|_| node.is_active());
+            if !node.is_active() {
+                replicas.clear();
+            }
             let may_receive = node.is_active() && now.since(node.status.at) >= min_uptime;
             hosts.push(Host {
                 node,

@@ -40,9 +40,10 @@ pub(crate) enum Filter {
 /// Returns the first filter that rejects the node, if any.
 pub(crate) fn check(entry: &NodeInfo, requirements: &Requirements) -> Result<(), Filter> {
     let node = &entry.node;
-    let is_available = match requirements.is_standalone {
-        true => node.status.state == NodeState::Ready,
-        false => entry.is_schedulable(),
+    let is_available = if requirements.is_standalone {
+        node.status.state == NodeState::Ready
+    } else {
+        entry.is_schedulable()
     };
     if !is_available {
         return Err(Filter::Ready);

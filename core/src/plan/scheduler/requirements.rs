@@ -65,9 +65,10 @@ impl Requirements {
         let container = &revision.task.container;
         let constraints = constraint::parse_all(&placement.constraints);
         let service = view.service(&revision.key.service);
-        let mut host_paths = match service.is_some_and(|service| host_paths::is_movable(service)) {
-            true => host_paths::required(view, container, &constraints),
-            false => Vec::new(),
+        let mut host_paths = if service.is_some_and(|service| host_paths::is_movable(service)) {
+            host_paths::required(view, container, &constraints)
+        } else {
+            Vec::new()
         };
         let has_data = !host_paths.is_empty() || volumes::has_data(view, container);
         for follower in service
@@ -91,9 +92,10 @@ impl Requirements {
             affinity: service
                 .map(|service| AffinityRules::of(view, service, None))
                 .unwrap_or_default(),
-            platforms: match placement.selected_platforms.is_empty() {
-                true => placement.platforms.clone(),
-                false => placement.selected_platforms.clone(),
+            platforms: if placement.selected_platforms.is_empty() {
+                placement.platforms.clone()
+            } else {
+                placement.selected_platforms.clone()
             },
             ports: host_ports(revision).collect(),
             max_replicas: placement.max_replicas_per_node,

@@ -74,11 +74,10 @@ impl Scheduler {
         task: &Task,
         requirements: &Requirements,
     ) -> bool {
-        let placement = match requirements.has_data {
-            true => choose(&self.table, draft.view(), task, (requirements, draft.now)),
-            false => {
-                holds::wait_reason(draft.view(), task).map_or(VolumePlacement::Any, VolumePlacement::Wait)
-            }
+        let placement = if requirements.has_data {
+            choose(&self.table, draft.view(), task, (requirements, draft.now))
+        } else {
+            holds::wait_reason(draft.view(), task).map_or(VolumePlacement::Any, VolumePlacement::Wait)
         };
         match placement {
             VolumePlacement::Node(node) => {

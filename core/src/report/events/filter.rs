@@ -84,9 +84,10 @@ fn parse_term((key, value): (String, String)) -> Result<Term, FilterError> {
         "event" => {
             let known =
                 value == HEALTH_STATUS || EventAction::ALL.iter().any(|action| action.name() == value);
-            match known {
-                true => Ok(Term::Event(value)),
-                false => Err(FilterError::Event { found: value }),
+            if known {
+                Ok(Term::Event(value))
+            } else {
+                Err(FilterError::Event { found: value })
             }
         }
         "label" => Ok(Term::Label(value)),

@@ -36,9 +36,10 @@ pub(super) fn check_containers(before: &StoreView, after: &StoreView, node: &Nod
 
 /// Rejects a number of containers that exceeds the limit by itself, before any work is done for them.
 pub(super) fn check_count(containers: usize) -> PlanResult<()> {
-    match containers > MAX_NODE_CONTAINERS {
-        true => Err(exceeded("containers", MAX_NODE_CONTAINERS, containers)),
-        false => Ok(()),
+    if containers > MAX_NODE_CONTAINERS {
+        Err(exceeded("containers", MAX_NODE_CONTAINERS, containers))
+    } else {
+        Ok(())
     }
 }
 

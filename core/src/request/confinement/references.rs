@@ -45,9 +45,10 @@ impl<'a> ExistingUses<'a> {
                 .revisions_of_service(&service.id)
                 .flat_map(|it| it.task.container.images());
             let files = images.filter_map(|(image, _)| project_digest(image));
-            match rights.has_stack(stack_name(view, service.stack.as_ref())) {
-                true => own_files.extend(files),
-                false => uses.foreign_files.extend(files),
+            if rights.has_stack(stack_name(view, service.stack.as_ref())) {
+                own_files.extend(files);
+            } else {
+                uses.foreign_files.extend(files);
             }
         }
         uses.foreign_files.retain(|digest| !own_files.contains(digest));
@@ -199,12 +200,13 @@ impl Confinement<'_> {
             first: published,
             last: published_last.max(published),
         };
-        match self.rights.has_ports(ports.first, ports.last) {
-            true => Ok(()),
-            false => not_granted(
+        if self.rights.has_ports(ports.first, ports.last) {
+            Ok(())
+        } else {
+            not_granted(
                 &format!("port {ports} was not granted to you"),
                 &format!("--port-add {ports}"),
-            ),
+            )
         }
     }
 

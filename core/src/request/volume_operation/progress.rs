@@ -186,12 +186,13 @@ pub(in crate::request) fn cancel(tx: &mut Transaction<'_>, name: &str) -> PlanRe
         fail(tx, &mut operation, "it was cancelled");
         tx.put(operation);
     }
-    match tx.is_empty() {
-        true => Err(Rejection::new(
+    if tx.is_empty() {
+        Err(Rejection::new(
             RejectionCode::NotFound,
             format!("no operation on volume {name:?} is in progress"),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -191,9 +191,10 @@ fn check_whole_group(users: &[DataUser<'_>], names: &BTreeSet<String>, is_source
     }
     let message = format!("the tasks of {} also need {}", describe(names), describe(&left));
     Err(
-        Rejection::new(RejectionCode::InUse, message).with_hint(match is_source_up {
-            true => "restore them together, or restore without --node and then use `shoal volume move`",
-            false => "restore them together, or use `shoal volume recover`",
+        Rejection::new(RejectionCode::InUse, message).with_hint(if is_source_up {
+            "restore them together, or restore without --node and then use `shoal volume move`"
+        } else {
+            "restore them together, or use `shoal volume recover`"
         }),
     )
 }

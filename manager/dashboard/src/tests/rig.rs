@@ -62,9 +62,10 @@ impl Rig {
             let is_answered = request.uri().path().ends_with("/WhoAmI");
             let handler = service_fn(move |request| {
                 let (responses, stream) = mpsc::channel(1);
-                match is_answered {
-                    true => drop(responses.try_send(Ok(Bytes::new()))),
-                    false => drop(sender.try_send(Handler { request, responses })),
+                if is_answered {
+                    drop(responses.try_send(Ok(Bytes::new())));
+                } else {
+                    drop(sender.try_send(Handler { request, responses }));
                 }
                 ready(Ok::<_, Status>(tonic::Response::new(ReceiverStream::new(stream))))
             });

@@ -268,10 +268,12 @@ fn task(role: Role, rng: &mut Rng) -> TaskSpec {
             selected_platforms: Vec::new(),
         },
         restart: RestartPolicy {
-            condition: match ends {
-                true if rng.chance(700) => RestartCondition::None,
-                true => RestartCondition::OnFailure,
-                false => RestartCondition::Any,
+            condition: if !ends {
+                RestartCondition::Any
+            } else if rng.chance(700) {
+                RestartCondition::None
+            } else {
+                RestartCondition::OnFailure
             },
             delay: Some(Duration::from_millis(rng.between(0, 1000))),
             max_attempts: (ends && rng.chance(500)).then_some(2),
@@ -297,9 +299,10 @@ fn update_config(role: Role, rng: &mut Rng) -> UpdateConfig {
         monitor: Duration::from_secs(1),
         failure_action: *rng.pick(&actions).unwrap_or(&FailureAction::Pause),
         max_failure_ratio_permille: if rng.chance(200) { 500 } else { 0 },
-        order: match matches!(role, Role::Site | Role::Cache) && rng.chance(500) {
-            true => UpdateOrder::StartFirst,
-            false => UpdateOrder::StopFirst,
+        order: if matches!(role, Role::Site | Role::Cache) && rng.chance(500) {
+            UpdateOrder::StartFirst
+        } else {
+            UpdateOrder::StopFirst
         },
     }
 }

@@ -54,12 +54,13 @@ pub(crate) fn check(
     }
     let request = if has_loss { request } else { &gated };
     let plan = request::plan(before, request, &mut context).map(|(_, plan)| lines(&plan));
-    match plan == Ok(lines(response)) {
-        true => Ok(()),
-        false => Err(format!(
+    if plan == Ok(lines(response)) {
+        Ok(())
+    } else {
+        Err(format!(
             "the plan was {plan:?}, but the deploy did {:?}",
             lines(response)
-        )),
+        ))
     }
 }
 

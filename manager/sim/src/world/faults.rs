@@ -42,9 +42,10 @@ impl World {
             return;
         }
         if self.options.operator && self.rng.chance(250) {
-            match self.rng.chance(500) {
-                true => self.reboot_worker(),
-                false => self.cut_worker(),
+            if self.rng.chance(500) {
+                self.reboot_worker();
+            } else {
+                self.cut_worker();
             }
             return;
         }

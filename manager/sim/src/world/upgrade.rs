@@ -33,11 +33,15 @@ impl World {
         }
         let request = self.membership_request(&view).or_else(|| {
             let may_finalise = upgrade::is_pending(&view) && self.now >= FINALISATION_BEGINS;
-            match may_finalise && self.rng.chance(300) {
-                _ if self.faults_stopped => None,
-                true => Some(Request::FinalizeUpgrade),
-                false if self.rng.chance(700) => Some(crate::trust::request(&view, &mut self.rng)),
-                false => administrator::request(&view, &mut self.rng),
+            let finalises = may_finalise && self.rng.chance(300);
+            if self.faults_stopped {
+                None
+            } else if finalises {
+                Some(Request::FinalizeUpgrade)
+            } else if self.rng.chance(700) {
+                Some(crate::trust::request(&view, &mut self.rng))
+            } else {
+                administrator::request(&view, &mut self.rng)
             }
         });
         self.users[ADMINISTRATOR].queue(request);
@@ -45,9 +49,10 @@ impl World {
 
     /// Returns the newest format of a machine that is set up now.
     pub(super) fn installed_format(&self) -> u32 {
-        match self.options.upgrade && self.now < DOWNGRADES_END {
-            true => PREVIOUS_RELEASE,
-            false => ENTRY_VERSION,
+        if self.options.upgrade && self.now < DOWNGRADES_END {
+            PREVIOUS_RELEASE
+        } else {
+            ENTRY_VERSION
         }
     }
 
@@ -58,9 +63,10 @@ impl World {
             self.workers[worker].install(ENTRY_VERSION);
         }
         let member = self.any_member();
-        let format = match self.rng.chance(500) {
-            true => self.installed_format(),
-            false => ENTRY_VERSION,
+        let format = if self.rng.chance(500) {
+            self.installed_format()
+        } else {
+            ENTRY_VERSION
         };
         if self.is_up(member) && !self.is_paused(member) && self.members[member].newest_format != format {
             self.counters.fault(Fault::ReleaseChanged);

@@ -39,9 +39,10 @@ impl World {
             return;
         }
         if runs_volumes || index == ADMINISTRATOR {
-            match runs_volumes {
-                true => self.run_chore(),
-                false => self.administer(),
+            if runs_volumes {
+                self.run_chore();
+            } else {
+                self.administer();
             }
             if let Some(operation) = self.users[index].next(&self.history.view, &mut self.rng, self.now, true)
             {

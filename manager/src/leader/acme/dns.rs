@@ -71,9 +71,10 @@ impl TxtRecord<'_> {
             RData::TXT(TXT::new(vec![self.value.clone()])),
         );
         let zone = Name::from_ascii(format!("{}.", self.zone))?;
-        let mut message = match is_present {
-            true => update_message::append(record.into(), zone, false, false),
-            false => update_message::delete_by_rdata(record.into(), zone, false),
+        let mut message = if is_present {
+            update_message::append(record.into(), zone, false, false)
+        } else {
+            update_message::delete_by_rdata(record.into(), zone, false)
         };
         let verifier = message.finalize(&signer(view, self.options)?, UNIX_EPOCH.elapsed()?.as_secs())?;
         let request = message.to_vec()?;

@@ -86,11 +86,12 @@ impl Issuer {
             settings,
             stored,
         };
-        let (report, pause) = match is_due {
-            true => (Some(Box::pin(job.attempt()).await), None),
-            false => Box::pin(job.advice())
+        let (report, pause) = if is_due {
+            (Some(Box::pin(job.attempt()).await), None)
+        } else {
+            Box::pin(job.advice())
                 .await
-                .map_or((None, None), |(report, pause)| (report, Some(pause))),
+                .map_or((None, None), |(report, pause)| (report, Some(pause)))
         };
         if let Some(report) = report
             && let Err(error) = job.record(report).await

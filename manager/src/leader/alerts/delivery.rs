@@ -95,9 +95,10 @@ async fn deliver(spec: &AlertSpec, message: &Message) -> Result<(), BoxError> {
         .await
         .map_err(reqwest::Error::without_url)?
         .status();
-    match status.is_success() {
-        true => Ok(()),
-        false => Err(format!("the receiver responded with {status}").into()),
+    if status.is_success() {
+        Ok(())
+    } else {
+        Err(format!("the receiver responded with {status}").into())
     }
 }
 

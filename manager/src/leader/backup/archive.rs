@@ -123,8 +123,9 @@ pub(crate) fn read(
 }
 
 fn copy_exactly(input: &mut impl Read, bytes: u64, output: &mut impl Write) -> Result<(), ArchiveError> {
-    match io::copy(&mut input.take(bytes), output)? == bytes {
-        true => Ok(()),
-        false => Err(ArchiveError::Damaged),
+    if io::copy(&mut input.take(bytes), output)? == bytes {
+        Ok(())
+    } else {
+        Err(ArchiveError::Damaged)
     }
 }

@@ -215,9 +215,10 @@ fn warning(image: &UsedImage, digest: &str, reason: &str) -> String {
     if is_project_image(&image.name) {
         return format!("the project files {digest} are not in the backup: {reason}");
     }
-    let users = match image.tags.is_empty() && !image.name.contains('@') {
-        true => " of an earlier revision",
-        false => "",
+    let users = if image.tags.is_empty() && !image.name.contains('@') {
+        " of an earlier revision"
+    } else {
+        ""
     };
     let name = without_digest(&image.name);
     format!("image {name}@{digest}{users} is not in the backup, and was not found in a registry: {reason}")

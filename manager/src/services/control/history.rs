@@ -31,13 +31,14 @@ impl ControlService {
         let reference = message.reference;
         let version = Version(message.version);
         let to = message.to;
-        let request = scope.write(match message.previous_spec {
-            true => Request::RestorePreviousSpec { reference, version },
-            false => Request::RollbackService {
+        let request = scope.write(if message.previous_spec {
+            Request::RestorePreviousSpec { reference, version }
+        } else {
+            Request::RollbackService {
                 reference,
                 version,
                 to,
-            },
+            }
         });
         self.check_rollback_images(&request).await?;
         let before = self.handle.view();

@@ -241,13 +241,13 @@ impl ImagePinner {
                     .with_hint(hint),
             )
         };
-        let elsewhere = match self.local.is_local(reference).await {
-            true => None,
-            false => self
-                .others
+        let elsewhere = if self.local.is_local(reference).await {
+            None
+        } else {
+            self.others
                 .resolve_on_nodes(reference)
                 .await
-                .map_err(|it| unapproved(reference, &it.node, field))?,
+                .map_err(|it| unapproved(reference, &it.node, field))?
         };
         // An image loaded by a user takes precedence over the registry's image of the same name.
         if let Some(loaded) = elsewhere.as_ref().filter(|found| !found.pulled) {

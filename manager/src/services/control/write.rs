@@ -48,9 +48,10 @@ pub(super) enum Attempt {
 
 impl Attempt {
     pub(super) fn from_request<T>(request: &tonic::Request<T>) -> Self {
-        match request.metadata().contains_key(FIRST_TRY) {
-            true => Self::First,
-            false => Self::Unknown,
+        if request.metadata().contains_key(FIRST_TRY) {
+            Self::First
+        } else {
+            Self::Unknown
         }
     }
 }

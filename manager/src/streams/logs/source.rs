@@ -144,9 +144,10 @@ impl LogStream {
 impl From<Status> for StreamError {
     /// Only an error that the node sent has details. Any other comes from the connection.
     fn from(status: Status) -> Self {
-        match status.details().is_empty() {
-            true => Self::Interrupted(format!("the connection to the node broke: {}", status.message())),
-            false => Self::Failed(error_details(&status).message),
+        if status.details().is_empty() {
+            Self::Interrupted(format!("the connection to the node broke: {}", status.message()))
+        } else {
+            Self::Failed(error_details(&status).message)
         }
     }
 }

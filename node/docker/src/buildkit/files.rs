@@ -221,11 +221,10 @@ fn append_metadata<T>(request: &mut Request<T>, key: &'static str, values: &[Str
         .any(|value| !value.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
     let metadata = request.metadata_mut();
     for value in values {
-        let value = match encode {
-            true => {
-                percent_encoding::utf8_percent_encode(value, percent_encoding::NON_ALPHANUMERIC).to_string()
-            }
-            false => value.clone(),
+        let value = if encode {
+            percent_encoding::utf8_percent_encode(value, percent_encoding::NON_ALPHANUMERIC).to_string()
+        } else {
+            value.clone()
         };
         let value = MetadataValue::try_from(value).map_err(|error| Status::internal(error.to_string()))?;
         metadata.append(key, value);

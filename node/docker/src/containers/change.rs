@@ -146,9 +146,10 @@ fn start_error(container: &v1::OwnContainer) -> Option<String> {
         Some(NOT_EXECUTABLE) => "permission denied",
         _ => "",
     };
-    Some(match reason.contains(phrase) {
-        true => reason,
-        false => format!("{reason}: {phrase}"),
+    Some(if reason.contains(phrase) {
+        reason
+    } else {
+        format!("{reason}: {phrase}")
     })
 }
 

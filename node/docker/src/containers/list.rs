@@ -36,9 +36,10 @@ pub(super) async fn list(app: App, request: Request) -> Result<HttpResponse, Api
     for reference in filters.values("ancestor") {
         ancestors.extend(find_image(&app, reference).await);
     }
-    let usage = match request.flag("size") {
-        true => Some(sizes(&app).await?),
-        false => None,
+    let usage = if request.flag("size") {
+        Some(sizes(&app).await?)
+    } else {
+        None
     };
     let mut context = node_context(&app, &selected).await?;
     let mut images = BTreeMap::new();

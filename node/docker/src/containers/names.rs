@@ -24,10 +24,11 @@ pub(super) fn check_rename<'a>(container: &v1::OwnContainer, name: &'a str) -> R
         .service
         .as_ref()
         .and_then(|service| service.spec.as_ref());
-    match spec.is_some_and(|spec| spec.name == name) {
-        true => Err(ApiError::bad_request(
+    if spec.is_some_and(|spec| spec.name == name) {
+        Err(ApiError::bad_request(
             "Renaming a container with the same name as its current name",
-        )),
-        false => Ok(name),
+        ))
+    } else {
+        Ok(name)
     }
 }

@@ -107,14 +107,15 @@ pub(super) fn reject_task_id(resolved: &ResolvedContainer, reference: &str) -> R
     let is_standalone = matches!(resolved, ResolvedContainer::Standalone(_));
     let is_name = matches!(resolved, ResolvedContainer::Local(local)
         if local.origin.as_ref().is_some_and(|origin| origin.container_name == reference));
-    match is_task_id
+    if is_task_id
         && !is_standalone
         && !is_name
         && !resolved.id().starts_with(reference)
         && resolved.name() != reference
     {
-        true => Err(ApiError::not_found(format!("No such container: {reference}"))),
-        false => Ok(()),
+        Err(ApiError::not_found(format!("No such container: {reference}")))
+    } else {
+        Ok(())
     }
 }
 

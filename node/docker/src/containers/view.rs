@@ -251,9 +251,12 @@ impl ContainerView {
     pub(crate) fn summary(&self, context: &InspectContext, now: i64) -> Value {
         let image = super::inspect::image_config(context.image.as_ref());
         let document = self.document(&image, context);
-        let quoted = |(index, word): (usize, &str)| match index > 0 && word.contains(' ') {
-            true => format!("'{word}'"),
-            false => word.to_owned(),
+        let quoted = |(index, word): (usize, &str)| {
+            if index > 0 && word.contains(' ') {
+                format!("'{word}'")
+            } else {
+                word.to_owned()
+            }
         };
         let command: Vec<String> = document.command().into_iter().enumerate().map(quoted).collect();
         json!({

@@ -67,10 +67,12 @@ fn layer(progress: &LayerProgress, transfer: Transfer) -> Value {
     );
     let done = progress.done_bytes;
     let total = progress.total_bytes;
-    let detail = match is_transferring && done > 0 {
-        true if total > 0 => json!({"current": done, "total": total}),
-        true => json!({"current": done}),
-        false => json!({}),
+    let detail = if !is_transferring || done == 0 {
+        json!({})
+    } else if total > 0 {
+        json!({"current": done, "total": total})
+    } else {
+        json!({"current": done})
     };
     let mut value = json!({"status": status, "progressDetail": detail, "id": short(&progress.digest)});
     if is_transferring && total > 0 {

@@ -124,9 +124,10 @@ async fn pull_one(app: &App, rpc: v1::ImagePullRequest) -> Result<Lines, ApiErro
     let (name, tag) = split(&reference);
     let first = json!({"status": format!("Pulling from {name}"), "id": tag.unwrap_or_default()});
     let lines = lines(messages, Transfer::Pull, move |done| {
-        let outcome = match before.as_ref() == Some(&done.id) {
-            true => "Image is up to date",
-            false => "Downloaded newer image",
+        let outcome = if before.as_ref() == Some(&done.id) {
+            "Image is up to date"
+        } else {
+            "Downloaded newer image"
         };
         vec![
             json!({"status": format!("Digest: {}", done.digest)}),

@@ -45,13 +45,14 @@ pub(crate) async fn connect(app: App, request: Request) -> Result<HttpResponse, 
         network: Some(used.into()),
     };
     let connected = app.shoald.containers().connect_container(rpc).await;
-    connected.map_err(|status| match is_membership_conflict(&status) && !is_overlay {
-        true => {
+    connected.map_err(|status| {
+        if is_membership_conflict(&status) && !is_overlay {
             let container = &service.spec.name;
             let message = format!("endpoint with name {container} already exists in network {name}");
             ApiError::new(StatusCode::FORBIDDEN, message)
+        } else {
+            status.into()
         }
-        false => status.into(),
     })?;
     Ok(empty(StatusCode::OK))
 }
@@ -82,9 +83,12 @@ pub(crate) async fn disconnect(app: App, request: Request) -> Result<HttpRespons
         network: stored_name(&name),
     };
     let disconnected = app.shoald.containers().disconnect_container(rpc).await;
-    disconnected.map_err(|status| match is_membership_conflict(&status) {
-        true => not_connected(),
-        false => status.into(),
+    disconnected.map_err(|status| {
+        if is_membership_conflict(&status) {
+            not_connected()
+        } else {
+            status.into()
+        }
     })?;
     Ok(empty(StatusCode::OK))
 }

@@ -14,9 +14,10 @@ enum Phase {
 }
 
 fn set_member<T: Ord + Clone>(set: &mut OrdSet<T>, member: T, present: bool) {
-    match present {
-        true => set.insert(member),
-        false => set.remove(&member),
+    if present {
+        set.insert(member)
+    } else {
+        set.remove(&member)
     };
 }
 

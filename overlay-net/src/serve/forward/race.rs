@@ -78,9 +78,10 @@ impl Race {
         let preference_ends = self.started + PREFERENCE;
         if let Some((resolver, answer)) = self.answer(|code| code == NXDOMAIN) {
             let is_preferred = |(other, _)| other < resolver && self.lags[other] != Some(Lag::Silent);
-            return match now < preference_ends && self.pending().any(is_preferred) {
-                true => Step::Wait(preference_ends),
-                false => Step::Finish(Some(answer)),
+            return if now < preference_ends && self.pending().any(is_preferred) {
+                Step::Wait(preference_ends)
+            } else {
+                Step::Finish(Some(answer))
             };
         }
         let refusal = self.answer(|_| true).map(|(_, answer)| answer);
@@ -102,9 +103,10 @@ impl Race {
             self.attempts.push(Attempt::Pending(now));
             return Step::Ask(next);
         }
-        match now < deadline && self.pending().next().is_some() {
-            true => Step::Wait(deadline),
-            false => Step::Finish(refusal),
+        if now < deadline && self.pending().next().is_some() {
+            Step::Wait(deadline)
+        } else {
+            Step::Finish(refusal)
         }
     }
 

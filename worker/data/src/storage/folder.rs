@@ -48,9 +48,10 @@ impl Folder {
         let mut pending = vec![self.root.join(dir)];
         while let Some(dir) = pending.pop() {
             for (path, metadata) in children(&dir)? {
-                match metadata.is_dir() {
-                    true => pending.push(path),
-                    false => files.push((path, metadata)),
+                if metadata.is_dir() {
+                    pending.push(path);
+                } else {
+                    files.push((path, metadata));
                 }
             }
         }

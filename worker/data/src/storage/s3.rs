@@ -97,9 +97,10 @@ impl Bucket {
         }
         let http =
             Http::new(config, url.scheme() == "https").map_err(|error| invalid(&root_cause(&*error)))?;
-        let endpoint = match config.virtual_host {
-            true => virtual_host_endpoint(config),
-            false => config.endpoint.clone(),
+        let endpoint = if config.virtual_host {
+            virtual_host_endpoint(config)
+        } else {
+            config.endpoint.clone()
         };
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build();
@@ -239,9 +240,10 @@ impl Bucket {
             .take(MAX_DETAIL_CHARS)
             .collect();
         let Some(refusal) = failure.refusal() else {
-            return match failure.is_transient() {
-                true => Error::Unreachable { endpoint, detail },
-                false => Error::Request { bucket, detail },
+            return if failure.is_transient() {
+                Error::Unreachable { endpoint, detail }
+            } else {
+                Error::Request { bucket, detail }
             };
         };
         let lowercase = text.to_lowercase();

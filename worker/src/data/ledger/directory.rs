@@ -79,9 +79,10 @@ pub(super) fn try_mark(dir: &Path, name: &str, mark: &Mark, is_folder: bool) -> 
     {
         return Err(error);
     }
-    let is_excused = match is_rootless() {
-        true => is_folder && rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_err(),
-        false => is_folder || error.kind() == io::ErrorKind::Unsupported,
+    let is_excused = if is_rootless() {
+        is_folder && rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_err()
+    } else {
+        is_folder || error.kind() == io::ErrorKind::Unsupported
     };
     if is_excused {
         tracing::warn!(path = %dir.display(), %error, "cannot mark a directory, so only its disk is checked");

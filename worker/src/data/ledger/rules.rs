@@ -78,10 +78,12 @@ impl Ledger {
             _ => entry.is_none_or(|entry| self.holds(at, &entry)),
         };
         let name = at.name.clone();
-        match is_there {
-            true => Ok(()),
-            false if has_files(&self.dir(at)) => Err(LedgerError::Replaced { name }),
-            false => Err(LedgerError::Missing { name }),
+        if is_there {
+            Ok(())
+        } else if has_files(&self.dir(at)) {
+            Err(LedgerError::Replaced { name })
+        } else {
+            Err(LedgerError::Missing { name })
         }
     }
 
@@ -366,10 +368,12 @@ impl Ledger {
     /// Marks the directory and writes its entry. The caller holds the lock.
     fn identify(&self, at: &Location, probe: PathProbe, mark: Mark, is_supplied: bool) -> io::Result<()> {
         let dir = self.dir(at);
-        let proof = match probe.on_network {
-            true => Proof::Network,
-            false if try_mark(&dir, &at.name, &mark, at.host_folder().is_some())? => Proof::Mark,
-            false => Proof::MountPoint,
+        let proof = if probe.on_network {
+            Proof::Network
+        } else if try_mark(&dir, &at.name, &mark, at.host_folder().is_some())? {
+            Proof::Mark
+        } else {
+            Proof::MountPoint
         };
         if proof == Proof::Mark && at.host_folder().is_none() {
             write_label(&dir, &at.name, &mark)?;

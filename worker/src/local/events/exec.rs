@@ -20,9 +20,10 @@ impl NodeEvents {
     /// and its `exec_create` here.
     pub(crate) fn exec_starting(&self, container: &ContainerId, id: &str, command: &[String]) -> ExecEvents {
         let is_created = !id.is_empty();
-        let id = match is_created {
-            true => id.to_owned(),
-            false => hex::encode(rand::random::<[u8; 32]>()),
+        let id = if is_created {
+            id.to_owned()
+        } else {
+            hex::encode(rand::random::<[u8; 32]>())
         };
         let line = shoal_core::report::events::exec_command_line(command);
         if !is_created {

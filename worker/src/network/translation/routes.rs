@@ -48,9 +48,10 @@ impl Translation {
     /// Returns whether the address's state has changed.
     pub(crate) fn set_moving(&mut self, address: IpAddr, is_moving: bool) -> bool {
         let addresses = &mut self.tables.node.moving_addresses;
-        match is_moving {
-            true => addresses.insert(address),
-            false => addresses.remove(&address),
+        if is_moving {
+            addresses.insert(address)
+        } else {
+            addresses.remove(&address)
         }
     }
 

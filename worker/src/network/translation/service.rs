@@ -99,9 +99,10 @@ impl ServiceTables {
             let group = network.id.as_str().parse().ok().map(|overlay_id| Group {
                 network: overlay_id,
                 vip: network.vip.unwrap_or_default(),
-                backends: match current.backends.is_empty() {
-                    true => current.fallbacks.clone(),
-                    false => current.backends.clone(),
+                backends: if current.backends.is_empty() {
+                    current.fallbacks.clone()
+                } else {
+                    current.backends.clone()
                 },
                 draining: current.draining.clone(),
                 records: current.service_names.clone(),
@@ -146,9 +147,10 @@ impl ServiceTables {
             Entry::Record(name, ..) => self.preferred_phase(name),
             Entry::Backend { .. } | Entry::Fallback { .. } | Entry::PortBackend { .. } => None,
         };
-        match present {
-            true => self.counts.insert(entry.clone(), 1),
-            false => self.counts.remove(entry),
+        if present {
+            self.counts.insert(entry.clone(), 1)
+        } else {
+            self.counts.remove(entry)
         };
         match entry {
             Entry::Backend {
@@ -236,9 +238,10 @@ impl ServiceTables {
 }
 
 fn set_member<T: Ord + Clone>(set: &mut OrdSet<T>, member: T, present: bool) {
-    match present {
-        true => set.insert(member),
-        false => set.remove(&member),
+    if present {
+        set.insert(member)
+    } else {
+        set.remove(&member)
     };
 }
 

@@ -82,9 +82,10 @@ async fn send_all(
                     return stream.fail(error_chain(&error), "").await;
                 }
             }
-            next = match batch.is_full() {
-                true => None,
-                false => records.next().now_or_never().flatten(),
+            next = if batch.is_full() {
+                None
+            } else {
+                records.next().now_or_never().flatten()
             };
         }
         if !batch.lines.is_empty() {

@@ -84,10 +84,7 @@ impl TaskOutcome {
     pub(super) fn stopped_for(exit: &Exit, cause: &StopCause) -> Self {
         Self {
             state: TaskState::Failed,
-            message: match cause.is_unhealthy {
-                true => UNHEALTHY,
-                false => "failed",
-            },
+            message: if cause.is_unhealthy { UNHEALTHY } else { "failed" },
             reason: cause.reason(),
             error: Some(cause.error.clone()),
             exit_code: Some(exit.code),

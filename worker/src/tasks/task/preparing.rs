@@ -164,9 +164,10 @@ impl TaskMachine {
         self.restart_delay_until = self.restart_delay_until.filter(|until| *until > now);
         let held = self.restart_delay_until.is_some();
         if self.desired == DesiredState::Running && !held && !self.awaits_client(now) {
-            match writers::writes(&self.task.spec.container) {
-                true => self.check_writers(),
-                false => self.check_ports(),
+            if writers::writes(&self.task.spec.container) {
+                self.check_writers();
+            } else {
+                self.check_ports();
             }
         }
     }

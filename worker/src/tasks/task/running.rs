@@ -47,9 +47,10 @@ impl TaskMachine {
             _ => HealthStatus::Starting,
         };
         if let Some(cause) = self.failing.clone() {
-            let state = match self.was_running {
-                true => TaskState::Running,
-                false => TaskState::Starting,
+            let state = if self.was_running {
+                TaskState::Running
+            } else {
+                TaskState::Starting
             };
             self.report.error = Some(cause.error.clone());
             self.set_status(state, stopping_message(&cause), Some(WaitCode::Stopping));
@@ -150,9 +151,10 @@ impl TaskMachine {
             return self.fail(now);
         }
         if before != after {
-            match self.task.own && self.port_taken.is_none() {
-                true => self.report_health(),
-                false => self.report_up(),
+            if self.task.own && self.port_taken.is_none() {
+                self.report_health();
+            } else {
+                self.report_up();
             }
         }
     }
@@ -212,8 +214,9 @@ impl TaskMachine {
 
 /// Returns the status message for a failed task that is being stopped.
 fn stopping_message(cause: &StopCause) -> &'static str {
-    match cause.is_unhealthy {
-        true => "unhealthy, stopping",
-        false => "failed, stopping",
+    if cause.is_unhealthy {
+        "unhealthy, stopping"
+    } else {
+        "failed, stopping"
     }
 }

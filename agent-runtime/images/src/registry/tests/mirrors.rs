@@ -90,9 +90,12 @@ async fn falls_back_to_registry_and_reports_mirror() {
         "a mirror that lacks the image should not be asked for layers"
     );
 
-    let without_blobs = MockServer::start(|_, request| match request.path.contains("/blobs/") {
-        true => MockResponse(500, Vec::new(), b"disk full".to_vec()),
-        false => serve_image(request),
+    let without_blobs = MockServer::start(|_, request| {
+        if request.path.contains("/blobs/") {
+            MockResponse(500, Vec::new(), b"disk full".to_vec())
+        } else {
+            serve_image(request)
+        }
     })
     .await;
     let registry = working_server().await;

@@ -212,17 +212,18 @@ pub(super) async fn freeze(mut destination: Destination, names: &Services, is_fr
         },
     ) in locate(&destination, changed.clone(), &[from]).await?
     {
-        let result = match is_frozen {
-            true => connection
+        let result = if is_frozen {
+            connection
                 .local()
                 .container_pause(v1::ContainerPauseRequest { container })
                 .await
-                .map(drop),
-            false => connection
+                .map(drop)
+        } else {
+            connection
                 .local()
                 .container_unpause(v1::ContainerUnpauseRequest { container })
                 .await
-                .map(drop),
+                .map(drop)
         };
         result.map_err(rpc_error)?;
     }

@@ -152,19 +152,18 @@ pub(super) async fn build(mut destination: Destination, args: BuildArgs) -> Resu
         omissions,
     )
     .await?;
-    match args.push {
-        true => {
-            push(
-                destination,
-                &PushArgs {
-                    services: args.services,
-                    include_deps: args.with_dependencies,
-                    ..PushArgs::default()
-                },
-            )
-            .await
-        }
-        false => Ok(()),
+    if args.push {
+        push(
+            destination,
+            &PushArgs {
+                services: args.services,
+                include_deps: args.with_dependencies,
+                ..PushArgs::default()
+            },
+        )
+        .await
+    } else {
+        Ok(())
     }
 }
 

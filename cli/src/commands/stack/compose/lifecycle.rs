@@ -125,16 +125,15 @@ pub(super) async fn start(mut destination: Destination, args: &StartArgs) -> Res
         });
     }
     start_in_order(&destination, &services).await?;
-    match args.wait {
-        true => {
-            startup::wait(
-                &destination,
-                &services,
-                Goal::Healthy(args.wait_timeout.map(Duration::from_secs)),
-            )
-            .await
-        }
-        false => Ok(()),
+    if args.wait {
+        startup::wait(
+            &destination,
+            &services,
+            Goal::Healthy(args.wait_timeout.map(Duration::from_secs)),
+        )
+        .await
+    } else {
+        Ok(())
     }
 }
 

@@ -108,16 +108,20 @@ pub(super) struct LsArgs {
 }
 
 pub(super) async fn containers(mut destination: Destination, args: &PsArgs) -> Result<()> {
-    let services = match args.names.is_empty() {
-        true => destination.services().await?,
-        false => destination.select(&args.names).await?,
+    let services = if args.names.is_empty() {
+        destination.services().await?
+    } else {
+        destination.select(&args.names).await?
     };
     let state = ProjectState::of(&destination.connection, &destination.stack, services.clone()).await?;
     let states = [args.status.as_slice(), &args.filter].concat();
     let mut containers = state.containers_of(&services);
-    containers.retain(|container| match states.is_empty() {
-        true => args.all || (is_active(container) && container.service.spec.lifecycle.run_of.is_none()),
-        false => states.contains(&container.state()),
+    containers.retain(|container| {
+        if states.is_empty() {
+            args.all || (is_active(container) && container.service.spec.lifecycle.run_of.is_none())
+        } else {
+            states.contains(&container.state())
+        }
     });
     if args.services {
         let names = BTreeSet::from_iter(
@@ -165,12 +169,13 @@ pub(super) async fn images(mut destination: Destination, args: &ImagesArgs) -> R
             .await?
             .unwrap_or_default();
         let hex = image.id.trim_start_matches("sha256:").to_owned();
-        let (id, size) = match is_json {
-            true => (json!(image.id), json!(image.size_bytes)),
-            false => (
+        let (id, size) = if is_json {
+            (json!(image.id), json!(image.size_bytes))
+        } else {
+            (
                 json!(short_container_id(&hex)),
                 json!(human_size(image.size_bytes)),
-            ),
+            )
         };
         ids.insert(hex + "\n");
         rows.push(vec![
@@ -181,9 +186,10 @@ pub(super) async fn images(mut destination: Destination, args: &ImagesArgs) -> R
             size,
         ]);
     }
-    match args.list.quiet {
-        true => print(&String::from_iter(ids)),
-        false => print_rows(IMAGE_COLUMNS, rows, &args.list),
+    if args.list.quiet {
+        print(&String::from_iter(ids))
+    } else {
+        print_rows(IMAGE_COLUMNS, rows, &args.list)
     }
 }
 

@@ -91,10 +91,12 @@ fn find_pending(state: &ProjectState, goal: Goal<'_>) -> Result<Option<String>> 
     }
     for service in state.services().filter(|service| !service.is_scheduled()) {
         let needs_health = matches!(goal, Goal::Healthy(_)) && !state.is_awaited(service);
-        let condition = match needs_health {
-            true if service.spec.mode.is_job() => StartCondition::Completed,
-            true => StartCondition::Healthy,
-            false => StartCondition::Started,
+        let condition = if !needs_health {
+            StartCondition::Started
+        } else if service.spec.mode.is_job() {
+            StartCondition::Completed
+        } else {
+            StartCondition::Healthy
         };
         if !is_met(state, service, condition)? {
             pending.get_or_insert(&service.spec.name);

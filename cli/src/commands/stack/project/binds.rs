@@ -164,9 +164,10 @@ impl Project {
 
     /// Returns the volume name for a data directory or file. It does not depend on where the project is checked out.
     pub(super) fn volume_name(&self, stack: &str, path: &str) -> String {
-        match self.data_files.contains(path) {
-            true => self.file_volume_name(stack, path),
-            false => self.dir_volume_name(stack, path),
+        if self.data_files.contains(path) {
+            self.file_volume_name(stack, path)
+        } else {
+            self.dir_volume_name(stack, path)
         }
     }
 

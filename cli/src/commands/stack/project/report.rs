@@ -141,9 +141,10 @@ pub(super) fn unused_copies(
         if (path == local && (!cluster.is_remote || is_shared)) || !has_content(local) {
             continue;
         }
-        let remedy = match is_data {
-            true => "change the files there, or bind it with :ro and pass --ship-files",
-            false => "pass --ship-files to upload it",
+        let remedy = if *is_data {
+            "change the files there, or bind it with :ro and pass --ship-files"
+        } else {
+            "pass --ship-files to upload it"
         };
         omissions.push(format!(
             "{} is not deployed, since the running stack mounts {path} of its nodes; {remedy}",

@@ -226,9 +226,12 @@ fn adapt(
     }
     let is_named =
         |name: &str| options.services.is_empty() || options.services.iter().any(|named| named == name);
-    conventions::recreate(spec, deployed, |name| match is_named(name) {
-        true => options.force_recreate || options.renew_anon_volumes,
-        false => options.always_recreate_deps,
+    conventions::recreate(spec, deployed, |name| {
+        if is_named(name) {
+            options.force_recreate || options.renew_anon_volumes
+        } else {
+            options.always_recreate_deps
+        }
     });
     if !is_dev {
         conventions::set_restart_default(spec, loaded, deployed, true);

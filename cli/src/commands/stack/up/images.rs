@@ -119,9 +119,10 @@ impl Wanted<'_> {
             } else {
                 policy
             };
-            let found = match digests.contains_key(image) {
-                true => Ok(digests.get(image).cloned()),
-                false => self.find(connection, name, image, policy).await,
+            let found = if digests.contains_key(image) {
+                Ok(digests.get(image).cloned())
+            } else {
+                self.find(connection, name, image, policy).await
             };
             match found {
                 Ok(Some(digest)) => {

@@ -159,9 +159,10 @@ impl Candidates {
                 "no backup of {subject} has the result of its last restore"
             )),
         }
-        match members.is_empty() {
-            true => Err(self.absence(query.at)),
-            false => Ok(predecessors(members)),
+        if members.is_empty() {
+            Err(self.absence(query.at))
+        } else {
+            Ok(predecessors(members))
         }
     }
 

@@ -183,10 +183,11 @@ fn check_target(target: &str) -> Result<(), String> {
 }
 
 fn check_absolute(path: &str) -> Result<(), String> {
-    match path.starts_with('/') {
-        true => Ok(()),
-        false => Err(format!(
+    if path.starts_with('/') {
+        Ok(())
+    } else {
+        Err(format!(
             "invalid mount path: '{path}' mount path must be absolute"
-        )),
+        ))
     }
 }

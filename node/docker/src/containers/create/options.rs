@@ -67,9 +67,12 @@ pub(super) fn log(config: &Value) -> Result<LogSpec, ApiError> {
         _ => options.clone(),
     };
     let log = log::read_options(driver, Fields::new("HostConfig.LogConfig.Config", options)?)?;
-    log.ok_or_else(|| match UNSUPPORTED_LOG_DRIVERS.contains(&driver) {
-        true => ApiError::unsupported(format!("HostConfig.LogConfig.Type {driver:?}")),
-        false => ApiError::bad_request(format!("logger: no log driver named '{driver}' is registered")),
+    log.ok_or_else(|| {
+        if UNSUPPORTED_LOG_DRIVERS.contains(&driver) {
+            ApiError::unsupported(format!("HostConfig.LogConfig.Type {driver:?}"))
+        } else {
+            ApiError::bad_request(format!("logger: no log driver named '{driver}' is registered"))
+        }
     })
 }
 

@@ -84,9 +84,10 @@ fn apply_version(document: &mut Document, version: (u32, u32)) -> Result<(), Api
     if version < (1, 40) && is_empty(&host["IpcMode"]) {
         host["IpcMode"] = "shareable".into();
     }
-    match version < (1, 42) {
-        true => host["ConsoleSize"] = json!([0, 0]),
-        false => remove(host, "KernelMemory"),
+    if version < (1, 42) {
+        host["ConsoleSize"] = json!([0, 0]);
+    } else {
+        remove(host, "KernelMemory");
     }
     if version < (1, 43) {
         remove(host, "Annotations");

@@ -244,9 +244,10 @@ impl ContainerView {
         let has_names = is_user_defined(&endpoint.network) && self.phase != Phase::Created;
         // Earlier releases kept driver options only in the create request.
         let requested = &self.created_with["NetworkingConfig"]["EndpointsConfig"][&endpoint.network];
-        let options = match settings.options.is_empty() {
-            true => requested["DriverOpts"].clone(),
-            false => json!(settings.options),
+        let options = if settings.options.is_empty() {
+            requested["DriverOpts"].clone()
+        } else {
+            json!(settings.options)
         };
         let more = json!({
             "Links": null_if_empty(settings.links.iter().map(|(alias, target)| format!("{target}:{alias}"))),

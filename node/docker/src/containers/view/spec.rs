@@ -39,10 +39,11 @@ impl ContainerView {
             document = Document::decode(&describe(&self.spec)).unwrap_or_default();
             document.config["Labels"] = json!(self.labels);
             document.host["NetworkMode"] = self.network_mode().into();
-            match self.created_with.is_null() {
-                true => document.host["PortBindings"] = self.bindings(),
+            if self.created_with.is_null() {
+                document.host["PortBindings"] = self.bindings();
+            } else {
                 // The request has the mounts in their original form.
-                false => remove(&mut document.host, "Mounts"),
+                remove(&mut document.host, "Mounts");
             }
             document.overlay(&request);
             self.add_template_settings(&mut document.host);

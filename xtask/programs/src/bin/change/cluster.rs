@@ -73,9 +73,10 @@ pub(crate) fn tables() -> Outcome<NetworkTables> {
 
 /// Returns a diff that removes or restores the last endpoint of a service.
 pub(crate) fn change(service: u16, leaves: bool) -> Outcome<TablesDiff> {
-    let value = match leaves {
-        true => None,
-        false => Some(endpoint(service, ENDPOINTS)?),
+    let value = if leaves {
+        None
+    } else {
+        Some(endpoint(service, ENDPOINTS)?)
     };
     Ok(TablesDiff {
         endpoints: BTreeMap::from([(task_id(vip_number(service) + ENDPOINTS), value)]),
