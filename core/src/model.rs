@@ -1,59 +1,27 @@
-//! The cluster's model types, one file per object.
+//! The cluster's model types, one file per object. The folders group the files, and are not part of the public paths.
 //!
 //! Every object has an id, a `Meta`, a spec that only users write and a status that only the system writes.
 //! These are plain values: validation is in `validate`, storage in `store`, and the protobuf forms in the
 //! `api` crate.
 
-pub mod alert;
-pub mod automation;
-pub mod backup;
-pub mod bytes;
-pub mod calendar;
-pub mod certificate;
-pub mod cluster;
-pub mod condition;
-pub mod constraint;
-pub mod container;
-pub(crate) mod container_fields;
-pub mod container_id;
-pub mod containers;
-pub mod data;
-pub mod devices;
-mod floating;
-pub mod id;
-pub mod kept_files;
-pub mod key;
-mod lifecycle;
-mod maintenance;
-pub mod meta;
-mod mirror;
-pub mod network;
-pub mod node;
-mod outcome;
-pub mod payload;
-mod port_source;
-pub mod project;
-mod quota;
-pub mod reason_texts;
-pub mod resources;
-pub mod rights;
-mod route;
-mod route_options;
-pub mod sandbox;
-pub mod seccomp;
-mod service;
-pub mod stack;
-pub mod standalone;
+mod membership;
+mod networking;
+mod runtime;
+mod services;
+mod stacks;
+mod storage;
 pub mod syntax;
-pub mod task;
-pub mod task_labels;
-pub(crate) mod templates;
-pub mod time;
-pub mod trust;
-pub mod underlay;
-mod user;
-pub mod volume;
-pub mod wait;
+mod values;
+
+pub use membership::{alert, cluster, condition, node, rights, trust};
+pub use networking::{certificate, network, underlay};
+pub(crate) use runtime::container_fields;
+pub use runtime::{container, container_id, containers, devices, sandbox, seccomp, standalone};
+pub(crate) use services::templates;
+pub use services::{automation, constraint, kept_files, reason_texts, task, task_labels, wait};
+pub use stacks::{payload, project, stack};
+pub use storage::{backup, data, volume};
+pub use values::{bytes, calendar, id, key, meta, resources, time};
 
 pub use alert::{AlertFormat, AlertReceiver, AlertSpec};
 pub use automation::{
@@ -79,45 +47,44 @@ pub use container_id::{
 };
 pub use data::{DataName, DataRecord, MAX_DATA_WRITERS, MAX_RELEASED_DATA};
 pub use devices::{CdiDevices, GenericAmount, GenericResources, GpuChoice, GpuRequest};
-pub use floating::{FloatingAddress, FloatingSpec};
 pub use id::{
     ClusterId, DataId, IdGen, NetworkId, NodeId, OperationId, ParseIdError, PayloadId, RequestId, ServiceId,
     StackId, TaskId,
 };
 pub use key::{PublicKey, PublicKeyError};
-pub use lifecycle::{ContainerLifecycle, ServiceLifecycle};
-pub use maintenance::{MAX_PAGE_BYTES, Maintenance};
+pub use membership::quota::Quota;
+pub use membership::user::{Credential, CredentialKind, User};
 pub use meta::{Labels, Meta, Version};
-pub use mirror::{CopyReport, CopyState, Generation, Handover, Mirror, MirrorCopy, MirrorPhase};
 pub use network::{
     AddressPools, Addresses, Attachment, DEFAULT_BRIDGE, ENABLE_ICC, ENCRYPTED, EndpointMode, INGRESS,
     MTU_OPTION, MacAddress, Network, NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, QuarantinedRange,
     ResolvedNetworkUse, ServiceEndpoint,
 };
+pub use networking::floating::{FloatingAddress, FloatingSpec};
+pub use networking::port_source::{PortSource, parse_subnet};
+pub use networking::route::{
+    CANARY_SLOT_BASE, CanarySpec, CanaryStatus, HttpRoute, NetworkProbe, RouteProtocol, RouteTls,
+    RoutingSettings, RoutingSpec,
+};
+pub use networking::route_options::{ANY_HOST, PathMatch, RouteOptions, RoutingOptions};
 pub use node::{
     Availability, HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, ManagerStatus, Node,
     NodeDescription, NodeEncryption, NodeProblem, NodeProblemKind, NodeSpec, NodeState, NodeStatus,
     PathFault, Platform, Role, host_of, split_version,
 };
-pub use outcome::{Completion, Outcome, RollbackOrigin, UsedData};
 pub use payload::{
     Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
 };
-pub use port_source::{PortSource, parse_subnet};
 pub use project::{
     PROJECT_CHOSEN_LABEL, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL,
     built_image, built_stack, file_identity, is_project_image, project_digest, project_stack,
 };
-pub use quota::Quota;
 pub use resources::{CpuNanos, Resources};
 pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
-pub use route::{
-    CANARY_SLOT_BASE, CanarySpec, CanaryStatus, HttpRoute, NetworkProbe, RouteProtocol, RouteTls,
-    RoutingSettings, RoutingSpec,
-};
-pub use route_options::{ANY_HOST, PathMatch, RouteOptions, RoutingOptions};
 pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox, UserNamespace, UserNamespaceSupport};
-pub use service::{
+pub use services::lifecycle::{ContainerLifecycle, ServiceLifecycle};
+pub use services::outcome::{Completion, Outcome, RollbackOrigin, UsedData};
+pub use services::service::{
     Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,
     PublishedPort, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec,
     StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
@@ -125,16 +92,17 @@ pub use service::{
 pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,
 };
+pub use stacks::maintenance::{MAX_PAGE_BYTES, Maintenance};
 pub use standalone::{
     LiveLimits, StandaloneSpec, StopOptions, anonymous_volume, is_anonymous_volume_of, uses_volume,
 };
+pub use storage::mirror::{CopyReport, CopyState, Generation, Handover, Mirror, MirrorCopy, MirrorPhase};
 pub use task::{DesiredState, RestartHistory, Slot, Task, TaskReason, TaskState, TaskStatus};
 pub use time::{Timestamp, WallTime};
 pub use trust::{ApprovedImage, JoinTicket, RootRotation, RotationPhase, Trust};
 pub use underlay::{
     IpvlanFlag, IpvlanMode, MacvlanMode, UNDERLAY_OPTIONS, UnderlayConfig, UnderlayError, UnderlayKind,
 };
-pub use user::{Credential, CredentialKind, User};
 pub use volume::{
     ClusterVolume, OperationKind, OperationStep, OperationVolume, StaleCopy, StaleReason, VolumeOperation,
     VolumeReplica,

@@ -9,7 +9,7 @@ export const TONES = /** @type {const} */ (["bad", "warn", "busy", "good", "idle
 /** @typedef {typeof TONES[number]} Tone */
 /** @typedef {{tone: Tone, label: string}} Status */
 
-/** Canaries have the slots above this one, as in core/src/model/route.rs. */
+/** Canaries have the slots above this one, as in core/src/model/networking/route.rs. */
 const CANARY_SLOT_BASE = 1_000_000;
 
 /** @type {(tone: Tone, label: string) => Status} */
