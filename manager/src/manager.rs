@@ -183,7 +183,7 @@ struct Components {
 impl Manager {
     /// Bootstraps a new cluster. See the `bootstrap` module.
     pub async fn bootstrap(config: BootstrapConfig) -> Result<BootstrappedCluster, BootstrapError> {
-        bootstrap::bootstrap(config).await
+        Box::pin(bootstrap::bootstrap(config)).await
     }
 
     /// Restores the manager from its directory and serves on `listener`, and wherever the caller mounts

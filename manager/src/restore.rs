@@ -100,7 +100,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Digest(#[from] ImportError),
     #[error("{}", .0.message)]
-    Rejected(Rejection),
+    Rejected(Box<Rejection>),
     #[error("{0}; remove that address or route, or restore on another machine")]
     Overlap(String),
     #[error(transparent)]
@@ -150,7 +150,8 @@ impl OpenedBackup {
             at: choice.not_after,
             ..BackupQuery::default()
         };
-        let mut selection = history::select(&[candidates], query).map_err(RestoreError::Rejected)?;
+        let mut selection =
+            history::select(&[candidates], query).map_err(|it| RestoreError::Rejected(Box::new(it)))?;
         let backup = selection.backups.pop().ok_or(ArchiveError::Damaged)?.id;
         let dir = dir.join("backup");
         let download = Job::Restore {
@@ -233,7 +234,7 @@ impl OpenedBackup {
                 Cluster::clone(original)
             } else {
                 restore::with_external_cas(original, config.external_cas.clone())
-                    .map_err(RestoreError::Rejected)?
+                    .map_err(|it| RestoreError::Rejected(Box::new(it)))?
             };
             (cluster, key.ok_or(ArchiveError::Damaged)?)
         };

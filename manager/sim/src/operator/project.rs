@@ -73,7 +73,7 @@ impl Project {
                 .unwrap_or(&Cache);
             let mut spec = service(format!("{name}_part{part}"), role, rng);
             let source = match rng.between(0, 3) {
-                2 => MountSource::bind(&format!("/{name}_folder"), true),
+                2 => MountSource::bind(format!("/{name}_folder"), true),
                 number => MountSource::volume(Some(format!("{name}_volume{number}")), false),
             };
             if role == Database || (matches!(role, ScheduledJob | Migration | Sidecar) && rng.chance(600)) {
