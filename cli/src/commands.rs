@@ -158,7 +158,6 @@ pub(crate) async fn run(Arguments { host, mut command }: Arguments) -> Result<()
     Box::pin(dispatch(client, command)).await
 }
 
-#[expect(clippy::too_many_lines, reason = "one line for each command")]
 async fn dispatch(client: Client, command: Command) -> Result<()> {
     match command {
         Command::Up(args) => Box::pin(stack::up::run(&client, *args)).await,

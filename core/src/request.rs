@@ -450,7 +450,6 @@ pub fn plan(
     Ok((changes, response))
 }
 
-#[expect(clippy::too_many_lines, reason = "names every request")]
 fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Rejection> {
     match request {
         Request::CreateService { spec } => service::create(tx, spec),

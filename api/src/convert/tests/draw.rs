@@ -377,7 +377,6 @@ impl ValueGen {
         }
     }
 
-    #[expect(clippy::too_many_lines, reason = "names every field of the spec")]
     fn container(&mut self) -> ContainerSpec {
         ContainerSpec {
             image: self.text(),

@@ -35,7 +35,6 @@ const TMPFS_OPTIONS: [&str; 15] = [
     "uid",
 ];
 
-#[expect(clippy::too_many_lines, reason = "names every field")]
 pub(super) fn check_container(container: &ContainerSpec, stack: &str) -> Verdict {
     let ContainerSpec {
         labels,

@@ -65,11 +65,8 @@ impl NodeEvents {
     /// Follows the manager's changes until the future is dropped.
     pub(crate) async fn follow(&self, channel: Channel) -> Infallible {
         loop {
-            match self.follow_once(channel.clone()).await {
-                Err(status) => {
-                    tracing::debug!(reason = status.message(), "cannot follow the cluster's changes");
-                }
-                Ok(()) => {}
+            if let Err(status) = self.follow_once(channel.clone()).await {
+                tracing::debug!(reason = status.message(), "cannot follow the cluster's changes");
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }

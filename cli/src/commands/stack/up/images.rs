@@ -68,7 +68,7 @@ pub(in crate::commands::stack) fn keep_builds(services: &BTreeSet<String>, loade
     while let Some(name) = queue.pop() {
         let is_new = needed.insert(name.clone());
         if is_new && let Some(build) = loaded.builds.get(name) {
-            for (_, context) in &build.contexts {
+            for context in build.contexts.values() {
                 if let BuildContext::Service(other) = context {
                     queue.push(other);
                 }
