@@ -9,7 +9,6 @@ use crate::{
         container,
         image::prune::{parse_until, prune as prune_images},
         request_id,
-        volume::users::reserved_volumes,
     },
     connect::Connection,
     failure::usage,
@@ -92,7 +91,7 @@ async fn prune_volumes(connection: &Connection, filter: &FilterArgs) -> Result<(
         all: false,
         labels: filter.values("label"),
         without_labels: filter.values("label!"),
-        except: reserved_volumes(connection).await?,
+        except: Vec::new(),
     };
     let response = connection.local().volume_prune(request).await;
     let pruned = response.map_err(rpc_error)?.into_inner();

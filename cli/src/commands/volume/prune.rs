@@ -2,7 +2,7 @@
 //!
 //! As in Docker, named volumes are only removed with `--all`, and the volumes of plugins never.
 
-use super::{Client, users::reserved_volumes};
+use super::Client;
 use crate::{
     filter::{Filter, FilterArgs},
     output::print,
@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, args: PruneArgs) -> Result<()> {
         all,
         labels: filter.values("label"),
         without_labels: filter.values("label!"),
-        except: reserved_volumes(&connection).await?,
+        except: Vec::new(),
     };
     let result = connection.local().volume_prune(request).await;
     let response = result.map_err(rpc_error)?.into_inner();

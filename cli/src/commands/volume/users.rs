@@ -1,6 +1,6 @@
 //! Finds the standalone containers that are not running but need a volume.
 //!
-//! A node checks this itself, unless it or its manager runs an older release.
+//! A node checks this for its own volumes, but the removal of a mirror does not pass through that check.
 
 use crate::{commands::container, connect::Connection, response::rpc_error};
 use anyhow::Result;
@@ -33,14 +33,6 @@ impl StoppedContainers {
         let users = all.filter(|(id, service)| uses_volume(id, &service.spec.task.container, volume));
         users.map(|(_, service)| service.spec.name.as_str()).collect()
     }
-}
-
-/// Returns the volumes that a prune must keep for stopped containers.
-pub(crate) async fn reserved_volumes(connection: &Connection) -> Result<Vec<String>> {
-    let stopped = StoppedContainers::list(connection).await?;
-    let mut names = volume_names(connection).await?;
-    names.retain(|name| !stopped.users(name).is_empty());
-    Ok(names)
 }
 
 /// Removes the anonymous volumes of a removed container. Its node does so only if it was ever started.
