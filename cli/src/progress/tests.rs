@@ -7,9 +7,10 @@ mod output;
 
 use super::{Outcome, Progress, Status, WatchEvent};
 use shoal_core::model::{
-    DesiredState, IdGen, Meta, Mode, RestartCondition, RestartHistory, Service, ServiceEndpoint, ServiceId,
-    ServiceSpec, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, UpdateConfig, UpdateState,
-    UpdateStatus, Version, Wait, WaitCode, WallTime, reason_texts::NODE_DOWN,
+    DesiredState, IdGen, Meta, Mode, RestartCondition, RestartHistory, RollbackOrigin, Service,
+    ServiceEndpoint, ServiceId, ServiceSpec, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp,
+    UpdateConfig, UpdateState, UpdateStatus, Version, Wait, WaitCause, WaitCode, WallTime,
+    reason_texts::NODE_DOWN,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -209,7 +210,10 @@ fn tasks_of_drained_and_lost_nodes_are_not_waited_for() {
     drained.desired = DesiredState::Shutdown;
     world.set_state(&mut drained, TaskState::Shutdown);
     lost.desired = DesiredState::Shutdown;
-    lost.wait = wait(WaitCode::Stopping, NODE_DOWN);
+    lost.wait = wait(WaitCode::Stopping, NODE_DOWN).map(|wait| Wait {
+        cause: Some(WaitCause::NodeLost),
+        ..wait
+    });
     world.set_state(&mut lost, TaskState::Running);
     assert_eq!(world.advance(1), Some(Outcome::Converged));
     assert_eq!(world.status().summary(), "web: 1 of 1 running");
@@ -526,7 +530,10 @@ fn automatic_rollback_fails_and_manual_rollback_converges() {
             monitor_until: None,
             canary: None,
             moved_routes: Vec::new(),
-            rollback_origin: None,
+            rollback_origin: Some(match previous {
+                Some(_) => RollbackOrigin::User,
+                None => RollbackOrigin::Updater,
+            }),
             blocked: None,
         };
         world.service.update = Some(update.clone());

@@ -67,7 +67,7 @@ pub(crate) fn missing_notice(usage: &v1::GetUsageResponse) -> Option<String> {
         count => format!(" and {count} more"),
     };
     Some(format!(
-        "No usage from {}{rest}: not responding.",
+        "No usage from {}{rest}: not responding, or an older version.",
         one_line(&named.join(", "))
     ))
 }

@@ -86,6 +86,7 @@ mod tests {
             labels: pairs("team", "a"),
             options: pairs("type", "tmpfs"),
             users: vec!["web.1".to_owned()],
+            driver: "local".to_owned(),
             ..Volume::default()
         };
         assert_eq!(

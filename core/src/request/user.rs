@@ -292,10 +292,6 @@ mod tests {
             if let UserChange::AddCredential { credential, .. } = &mut change {
                 (credential.kind, credential.parent) = (CredentialKind::LoginCode, Some([1; 32]));
             }
-            assert_eq!(
-                write(&mut view, 16, change.clone()),
-                Err(RejectionCode::Unsupported)
-            );
             write(&mut view, ENTRY_VERSION, change).unwrap();
         }
         for (code, is_valid) in [(1, false), (3, false), (2, true), (2, false), (9, false)] {

@@ -193,8 +193,8 @@ impl Script {
                 format!("{} changes\n", self.world.changes - before)
             }
             "reboot" => self.reboot(words[0]),
-            "hold" => self.hold(words[0], words[1], "said by its node"),
-            "block" => self.hold(words[0], "old-task-stopping", self.task(words[1]).as_str()),
+            "hold" => self.hold(words[0], words[1], None),
+            "block" => self.hold(words[0], "old-task-stopping", Some(self.task(words[1]))),
             "limits" => self.writer_limits(words[0]),
             "tasks" => self.tasks(words.first().copied()),
             "live" => self.live(words.first().copied()),
@@ -447,7 +447,7 @@ impl Script {
     }
 
     /// Reports a wait from the task's worker.
-    fn hold(&mut self, task: &str, code: &str, detail: &str) -> String {
+    fn hold(&mut self, task: &str, code: &str, blocker: Option<TaskId>) -> String {
         let id = self.task(task);
         let task = self.world.view().task(&id).unwrap();
         let mut report = world::task_report(id.clone(), task.status.state);
@@ -457,9 +457,9 @@ impl Script {
                 .find(|known| known.name() == code)
                 .unwrap(),
             since: Timestamp::ZERO,
-            detail: detail.to_owned(),
+            detail: "said by its node".to_owned(),
             cause: None,
-            blocker: None,
+            blocker,
         });
         let node = task.node.clone().unwrap();
         self.world.send(&node, vec![report]);
@@ -476,6 +476,7 @@ impl Script {
             *state = TaskState::Failed;
             let mut report = world::task_report(id.clone(), TaskState::Failed);
             report.status.error = Some(reason_texts::CONTAINER_LOST.to_owned());
+            report.status.reason = Some(TaskReason::ContainerLost);
             report
         });
         let reports = reports.collect();

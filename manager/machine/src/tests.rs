@@ -167,6 +167,7 @@ fn node_description() -> Box<NodeDescription> {
             next_key: None,
             userspace: false,
         }),
+        model_version: shoal_core::store::ENTRY_VERSION,
         ..NodeDescription::default()
     })
 }

@@ -140,6 +140,7 @@ impl PlacementBench {
                 next_key: None,
                 userspace: false,
             }),
+            model_version: shoal_core::store::ENTRY_VERSION,
             ..NodeDescription::default()
         };
         for node in workers {

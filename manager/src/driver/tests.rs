@@ -111,6 +111,7 @@ fn description() -> NodeDescription {
             next_key: None,
             userspace: false,
         }),
+        model_version: shoal_core::store::ENTRY_VERSION,
         ..NodeDescription::default()
     }
 }

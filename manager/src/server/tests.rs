@@ -61,7 +61,10 @@ async fn session_closes_when_certificate_expires() {
     let (up, messages) = mpsc::channel(4);
     let hello = v1::Hello {
         api_version: 1,
-        description: Some(v1::NodeDescription::default()),
+        description: Some(v1::NodeDescription {
+            model_version: shoal_core::store::ENTRY_VERSION,
+            ..v1::NodeDescription::default()
+        }),
         ..v1::Hello::default()
     };
     up.send(v1::SessionUp {

@@ -170,6 +170,7 @@ fn context(objects: &Objects) -> InspectContext {
         volumes: vec![v1::Volume {
             name: "data".to_owned(),
             path: "/volumes/data".to_owned(),
+            driver: "local".to_owned(),
             ..v1::Volume::default()
         }],
         ..InspectContext::default()

@@ -3,7 +3,7 @@
 use super::{SNAPSHOT_END, World};
 use crate::progress::{Outcome, Progress, WatchEvent};
 use shoal_core::model::{
-    DesiredState, RestartCondition, TaskState, Timestamp, UpdateState, UpdateStatus, WallTime,
+    DesiredState, RestartCondition, RollbackOrigin, TaskState, Timestamp, UpdateState, UpdateStatus, WallTime,
 };
 
 #[test]
@@ -75,7 +75,7 @@ fn a_rollback_that_ends_before_the_watch_begins_is_a_failure() {
         monitor_until: None,
         canary: None,
         moved_routes: Vec::new(),
-        rollback_origin: None,
+        rollback_origin: Some(RollbackOrigin::Updater),
         blocked: None,
     });
     world.send_service();

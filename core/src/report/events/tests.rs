@@ -4,8 +4,8 @@ use super::*;
 use crate::{
     model::{
         DesiredState, IdGen, Meta, Mode, Node, NodeId, NodeSpec, NodeState, NodeStatus, RestartHistory, Role,
-        Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, StandaloneSpec, Task, TaskId, TaskState,
-        TaskStatus, Timestamp,
+        Service, ServiceEndpoint, ServiceId, ServiceSpec, Slot, StandaloneSpec, Task, TaskId, TaskReason,
+        TaskState, TaskStatus, Timestamp,
     },
     store::{ApplyOutcome, Change, Entry, Event, ObjectKey, Store},
 };
@@ -179,7 +179,10 @@ fn task_lifecycle_events() {
     let running = |status: &mut TaskStatus| status.state = TaskState::Running;
     step(&running, &["task web.2 health_status: healthy ()"]);
     step(&|status| status.message = "started".to_owned(), &[]);
-    let failing = |status: &mut TaskStatus| status.error = Some("unhealthy: no answer".to_owned());
+    let failing = |status: &mut TaskStatus| {
+        status.error = Some("unhealthy: no answer".to_owned());
+        status.reason = Some(TaskReason::Unhealthy);
+    };
     step(
         &failing,
         &["task web.2 health_status: unhealthy (error=unhealthy: no answer)"],
@@ -197,12 +200,14 @@ fn task_lifecycle_events() {
         status.attempt = 1;
         status.state = TaskState::Running;
         status.error = None;
+        status.reason = None;
         status.exit_code = None;
     };
     step(&again, &["task web.2 restart ()"]);
     let killed = |status: &mut TaskStatus| {
         status.state = TaskState::Failed;
         status.exit_code = Some(137);
+        status.reason = Some(TaskReason::OutOfMemory);
         status.error = Some("out of memory: the kernel killed a process".to_owned());
     };
     let die = "task web.2 die (error=out of memory: the kernel killed a process, exitCode=137, state=failed)";
@@ -300,23 +305,24 @@ fn standalone_container_is_healthy_only_when_it_says_so() {
     standalone(&mut service, &node);
     world.event_lines(service);
     task.status.pid = Some(9);
-    for (state, message, expect) in [
-        (TaskState::Starting, "starting", &["task web.2 start ()"][..]),
-        (TaskState::Running, "started", &[]),
+    for (state, reason, expect) in [
+        (TaskState::Starting, None, &["task web.2 start ()"][..]),
+        (TaskState::Running, None, &[]),
         (
             TaskState::Running,
-            "unhealthy",
+            Some(TaskReason::CheckFailing),
             &["task web.2 health_status: unhealthy ()"],
         ),
         (
             TaskState::Running,
-            "healthy",
+            Some(TaskReason::CheckPassing),
             &["task web.2 health_status: healthy ()"],
         ),
-        (TaskState::Running, "paused", &[]),
+        (TaskState::Running, Some(TaskReason::Paused), &[]),
     ] {
-        (task.status.state, task.status.message) = (state, message.to_owned());
-        assert_eq!(world.event_lines(task.clone()), expect, "{message}");
+        task.status.state = state;
+        task.status.reason = reason;
+        assert_eq!(world.event_lines(task.clone()), expect, "{reason:?}");
     }
 }
 

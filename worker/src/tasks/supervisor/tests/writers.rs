@@ -43,7 +43,9 @@ async fn hand_over(dir: &std::path::Path, edit: Edit) -> Rig {
 async fn until_blocked(rig: &Rig) {
     let expected = format!("task web.1 ({}) still writes to volume data", task(1));
     let is_blocked = |posted: PostedReport| {
-        posted.report.wait == Some(WaitCode::OldTaskStopping) && posted.report.message == expected
+        posted.report.wait == Some(WaitCode::OldTaskStopping)
+            && posted.report.message == expected
+            && posted.report.blocker == Some(task(1))
     };
     rig.until("task 2 waits", |board, _| {
         board.get(&task(2)).is_some_and(is_blocked)
@@ -111,5 +113,5 @@ async fn an_admitted_container_blocks_others_before_it_has_started() {
         reason.message.ends_with("still writes to volume data"),
         "{reason:?}"
     );
-    assert_eq!(reason.blocker, Some(database(1).id));
+    assert_eq!(reason.blocker, None, "the gate knows no task of that container");
 }
