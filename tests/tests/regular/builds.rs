@@ -258,9 +258,9 @@ fn git_clone_stops_with_build_or_daemon() -> Result<()> {
             .spawn()?;
         let mut connection = connections.recv_timeout(WAIT_TIMEOUT)?;
         if daemon_dies {
-            host.kill_daemon()?
+            host.kill_daemon()?;
         } else {
-            build.kill()?
+            build.kill()?;
         }
         ensure!(!build.wait()?.success(), "an interrupted build succeeded");
         connection.set_read_timeout(Some(WAIT_TIMEOUT))?;

@@ -123,7 +123,7 @@ fn for_each_seed<T: Send>(
         let workers = Vec::from_iter((0..WORKERS).map(|_| scope.spawn(work)));
         workers
             .into_iter()
-            .flat_map(|worker| worker.join().unwrap())
+            .flat_map(|worker| worker.join().expect("a comparison does not panic"))
             .collect()
     });
     let mut values = BTreeMap::new();
