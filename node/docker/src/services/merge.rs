@@ -6,7 +6,7 @@
 use crate::error::ApiError;
 use http::StatusCode;
 use serde_json::{Map, Value};
-use shoal_core::model::ServiceSpec;
+use shoal_core::model::{ServiceLifecycle, ServiceSpec};
 
 /// Applies the client's changes to the `stored` spec. They are the differences between `shown`, the spec as
 /// the client read it, and `requested`, the spec that it sent back.
@@ -23,7 +23,15 @@ pub(super) fn apply_changes(
     };
     let value = |spec: &ServiceSpec| serde_json::to_value(spec).map_err(fail);
     let merged = merge_value(value(stored)?, &value(shown)?, value(requested)?);
-    serde_json::from_value(merged).map_err(fail)
+    let mut spec: ServiceSpec = serde_json::from_value(merged).map_err(fail)?;
+    // Clients see the modes as labels, and one that sends the labels of its own file does not mean to change them. Such a
+    // deploy only ends a stop, as `shoal stack deploy` does.
+    spec.lifecycle = ServiceLifecycle {
+        stopped_replicas: spec.lifecycle.stopped_replicas,
+        ..stored.lifecycle.clone()
+    };
+    spec.task.container.lifecycle = stored.task.container.lifecycle.clone();
+    Ok(spec)
 }
 
 fn merge_value(stored: Value, shown: &Value, requested: Value) -> Value {
@@ -126,6 +134,21 @@ mod tests {
                 mode: requested.mode,
                 ..stored
             }
+        );
+    }
+
+    #[test]
+    fn a_deploy_without_the_labels_keeps_the_modes_but_ends_a_stop() {
+        let mut started = ServiceSpec::default();
+        started.lifecycle.finishes = true;
+        started.lifecycle.run_of = Some("shop_web".to_owned());
+        started.task.container.lifecycle.kept_files = Some("2".to_owned());
+        let mut stored = started.clone();
+        stored.lifecycle.stopped_replicas = Some(3);
+        assert_eq!(apply_changes(&stored, &stored, &stored).unwrap(), stored);
+        assert_eq!(
+            apply_changes(&stored, &stored, &ServiceSpec::default()).unwrap(),
+            started
         );
     }
 }

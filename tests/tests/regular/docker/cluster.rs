@@ -128,6 +128,30 @@ fn docker_update_keeps_shoal_only_settings() -> Result<()> {
     host.finish()
 }
 
+/// `docker stack deploy` sends only the labels of its file, while the API shows a service's modes among its labels.
+#[test]
+fn docker_deploy_keeps_the_anonymous_volume_of_a_project() -> Result<()> {
+    let host = Host::with_busybox("modes")?;
+    let file = host.dir().join("stack.yaml").display().to_string();
+    let stack = "version: '3.8'\nservices:\n  db:\n    image: busybox:1\n    command: sleep 1000\n    \
+        stop_signal: KILL\n    volumes: [/data]\n";
+    std::fs::write(&file, stack)?;
+    host.shoal(&["compose", "-f", &file, "-p", "shop", "up", "-d"])?;
+    let old = host.running("shop_db", 1)?;
+    host.shoal(&["exec", &old[0], "sh", "-c", "echo rows >/data/table"])?;
+
+    std::fs::write(&file, format!("{stack}    environment: [A=1]\n"))?;
+    docker(&host, &["stack", "deploy", "-c", &file, "shop"])?;
+    let new = until("the new task", WAIT_TIMEOUT, || {
+        let tasks = host.running("shop_db", 1)?;
+        ensure!(tasks != old, "the old task still runs");
+        Ok(tasks)
+    })?;
+    let table = host.shoal(&["exec", &new[0], "cat", "/data/table"])?;
+    ensure!(table == "rows\n", "{table}");
+    host.finish()
+}
+
 /// Docker 20.10 requires a `version` key.
 const STACK: &str = "version: '3.8'\n\
     services:\n  web:\n    image: busybox:1\n    command: sh -c 'cat /page; exec sleep 1000'\n    \
