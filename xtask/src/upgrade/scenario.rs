@@ -142,8 +142,6 @@ impl Scenario {
         })?;
         let info = manager.shoal(&["cluster", "info"])?;
         ensure!(info.contains("shoal cluster finalize"), "{info}");
-        let outcomes = stored_outcomes(manager)?;
-        ensure!(outcomes.lines().all(|line| line == "unproven"), "{outcomes}");
         // The last host may be a worker.
         let commit = self.hosts[2].shoal(&["version", "--format={{.Server.GitCommit}}"])?;
         let rows = nodes(manager)?;
@@ -154,7 +152,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Finalises the upgrade through the last manager, and uses a feature that needs the new format.
+    /// Finalises the upgrade through the last manager, and checks that what the old release has recorded is still there.
     fn finalize(&self) -> Result<()> {
         self.hosts[self.managers - 1].shoal(&FINALIZE)?;
         for manager in &self.hosts[..self.managers] {
@@ -247,7 +245,7 @@ fn check_writes(managers: &[Host]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the outcomes of a service's revisions, newest first. The last release's format has none.
+/// Returns the outcomes of a service's revisions, newest first.
 fn stored_outcomes(manager: &Host) -> Result<String> {
     manager.shoal(&["service", "history", "--format={{.Outcome}}", "smooth_web"])
 }
