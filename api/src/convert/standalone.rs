@@ -4,7 +4,7 @@
 
 use crate::v1;
 use shoal_core::{
-    model::{StandaloneSpec, StopOptions, containers::ContainerPhase},
+    model::{StandaloneSpec, StopOptions, containers::ContainerPhase, task::shown_exit_code},
     store::transfer::{ExportedContainer, NodeContainers},
 };
 
@@ -42,6 +42,17 @@ wire_struct!(ExportedContainer <=> v1::ExportedContainer {
     spec,
     task,
 });
+
+impl v1::OwnContainer {
+    /// Returns the exit code that a wait reports once it has ended with this state.
+    pub fn awaited_exit_code(&self) -> i32 {
+        const KILLED: i32 = 128 + 9;
+        let has_run = self.started_at > 0;
+        // Removing a running container kills it without recording an exit code.
+        let killed = (has_run && self.removed).then_some(KILLED);
+        shown_exit_code(self.exit_code.or(killed), has_run)
+    }
+}
 
 impl v1::NodeContainers {
     /// Encodes the message for storage. An empty message has no bytes.

@@ -284,7 +284,7 @@ pub(crate) async fn wait(client: &Client, args: WaitArgs) -> Result<()> {
         };
         let ended = async {
             let ended = wait_for_container(&connection, request).await?;
-            print(&format!("{}\n", ended.exit_code.unwrap_or_default()))
+            print(&format!("{}\n", ended.awaited_exit_code()))
         };
         failures.record(ended.await);
     }

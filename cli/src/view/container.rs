@@ -9,7 +9,7 @@ use crate::{
     units::{ago, docker_time, human_duration, since},
 };
 use shoal_api::v1::{Container, ContainerPhase, OwnContainer, StringList, TaskState, slot::Slot};
-use shoal_core::model::WallTime;
+use shoal_core::model::{WallTime, task::shown_exit_code};
 
 const COLUMNS: &[Column] = &[
     Column::new("ID", "CONTAINER ID"),
@@ -176,7 +176,7 @@ pub(super) fn status(container: &Container, now: WallTime) -> String {
             format!("Exited ({code}) {}", ago(WallTime(container.finished_at), now))
         }
         _ if container.finished_at > 0 => {
-            let code = container.exit_code.unwrap_or_default();
+            let code = shown_exit_code(container.exit_code, true);
             format!(
                 "Restarting ({code}) {}",
                 ago(WallTime(container.finished_at), now)

@@ -130,7 +130,7 @@ fn write_status(task: &Task, ports: &[PublishedPort], dialect: Dialect) -> Value
             object["PortStatus"] = json!({"Ports": list(host_ports, |port| port::write(port, dialect))});
             if let Some(container) = &status.container {
                 object["ContainerStatus"] = json!({
-                    "ContainerID": container, "PID": status.pid.unwrap_or(0), "ExitCode": status.exit_code.unwrap_or(0),
+                    "ContainerID": container, "PID": status.pid.unwrap_or(0), "ExitCode": status.shown_exit_code(),
                 });
             }
             object

@@ -190,6 +190,8 @@ fn restart_policies_and_files_survive_reboot() -> Result<()> {
     host.power_off()?;
     host.start_daemon()?;
     wait_status(&host, "ends", "Exited")?;
+    let code = host.shoal(&["wait", "ends"])?;
+    ensure!(code == "255\n", "a lost container has the exit code {code}");
     wait_status(&host, "stays", "Up")?;
     ensure!(host.shoal(&["exec", "stays", "cat", "/count"])? == "run\nrun\n");
     ensure!(status(&host, "halted")?.starts_with("Exited (137)"));

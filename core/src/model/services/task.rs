@@ -197,6 +197,17 @@ impl TaskStatus {
     pub fn has_run(&self) -> bool {
         self.pid.is_some() || self.started.is_some() || self.state == TaskState::Running
     }
+
+    /// Returns the [exit code that users see](shown_exit_code).
+    pub fn shown_exit_code(&self) -> i32 {
+        shown_exit_code(self.exit_code, self.state.is_terminal() && self.has_run())
+    }
+}
+
+/// Returns the exit code that users see where a number is required. A process that has ended without a recorded code, for
+/// example because its node lost power, has not succeeded. It gets 255, as in Docker.
+pub fn shown_exit_code(recorded: Option<i32>, has_ended: bool) -> i32 {
+    recorded.unwrap_or(if has_ended { 255 } else { 0 })
 }
 
 /// A reason for a task's state on which the managers act.

@@ -29,9 +29,6 @@ use shoal_core::model::ServiceSpec;
 const NOT_EXECUTABLE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 
-/// Shell exit code of a process killed by `SIGKILL`.
-const KILLED: i32 = 128 + 9;
-
 /// Waits until the container meets `condition`.
 pub(super) async fn wait_for(
     app: &App,
@@ -373,15 +370,7 @@ pub(super) async fn wait(app: App, request: Request) -> Result<HttpResponse, Api
             response = others.message() => response,
         };
         match response {
-            Ok(Some(end)) => {
-                let code = end.exit_code.unwrap_or(match (end.started_at > 0, end.removed) {
-                    // Removing a running container kills it without recording an exit code.
-                    (true, true) => KILLED,
-                    (true, false) => super::view::UNKNOWN_EXIT,
-                    (false, _) => 0,
-                });
-                json!({"StatusCode": code})
-            }
+            Ok(Some(end)) => json!({"StatusCode": end.awaited_exit_code()}),
             Ok(None) => {
                 json!({"StatusCode": 125, "Error": {"Message": "lost the connection to the manager"}})
             }

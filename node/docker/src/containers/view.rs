@@ -17,11 +17,10 @@ use serde_json::{Value, json};
 use shoal_api::v1::{self, ContainerPhase};
 use shoal_core::model::syntax::RestartMode;
 use shoal_core::model::task_labels::TaskOrigin;
-use shoal_core::model::{ContainerSpec, DEFAULT_BRIDGE, PublishedPort, Service, ServiceSpec, Slot, Task};
+use shoal_core::model::{
+    ContainerSpec, DEFAULT_BRIDGE, PublishedPort, Service, ServiceSpec, Slot, Task, task::shown_exit_code,
+};
 use std::collections::BTreeMap;
-
-/// Docker's exit code for a container whose exit was not recorded, for example because the node lost power.
-pub(crate) const UNKNOWN_EXIT: i32 = 255;
 
 /// A container's state, merged from the managers and the node.
 #[derive(Clone, Debug, Default)]
@@ -147,9 +146,7 @@ impl ContainerView {
                 ContainerPhase::Restarting => Phase::Restarting,
                 ContainerPhase::Exited => Phase::Exited,
             },
-            exit_code: standalone
-                .exit_code
-                .unwrap_or(if has_ended { UNKNOWN_EXIT } else { 0 }),
+            exit_code: shown_exit_code(standalone.exit_code, has_ended),
             error: standalone.error.clone(),
             has_run: task
                 .status
@@ -203,9 +200,7 @@ impl ContainerView {
                 (None, true) => Phase::Exited,
                 (None, false) => Phase::Created,
             },
-            exit_code: local
-                .exit_code
-                .unwrap_or(if has_ended { UNKNOWN_EXIT } else { 0 }),
+            exit_code: shown_exit_code(local.exit_code, has_ended),
             started_at: local.started_at,
             finished_at: local.finished_at,
             pid: local.pid.unwrap_or(0),

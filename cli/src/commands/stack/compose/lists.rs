@@ -327,7 +327,7 @@ fn container_row(destination: &Destination, container: &Container<'_>, no_trunc:
         json!(docker_time(task.meta.created_at)),
         json!(state_name(container.state())),
         json!(container.health()),
-        json!(container.exit_code().unwrap_or(0)),
+        json!(container.task.status.shown_exit_code()),
         publishers.collect(),
         json!(format_labels(&spec.container.shown_labels())),
         json!(Vec::from_iter(mounts).join(",")),
@@ -343,7 +343,7 @@ fn status(container: &Container<'_>) -> String {
         (State::Created, _) => "Created".to_owned(),
         (State::Exited, _) => format!(
             "Exited ({}) {}",
-            container.exit_code().unwrap_or(0),
+            container.task.status.shown_exit_code(),
             ago(at, now())
         ),
         (State::Restarting, _) => "Restarting".to_owned(),
