@@ -287,7 +287,7 @@ impl Connection {
         status.is_ok_and(|status| status.get_ref().role() == shoal_api::v1::Role::Worker)
     }
 
-    /// Returns whether the user is limited to some stacks.  
+    /// Returns whether the user is limited to some stacks.
     pub(crate) async fn is_confined(&self) -> bool {
         self.is_remote && {
             let user = self.users().who_am_i(shoal_api::v1::WhoAmIRequest {}).await;

@@ -372,11 +372,12 @@ fn forbidden(path: &str, peer: &Peer, allow: &[Access]) -> Details {
                 };
                 let call = path.trim_start_matches("/shoal.v1.");
                 let message = format!("user {name} may not call {call}: it needs the role {role}");
-                return Details::new(ErrorCode::Forbidden, message).with_hint(if call.starts_with("Local/") {
-"this command addresses a node; `ps`, `stats` and `volume ls` show your stacks with --cluster"
-} else {
-"`shoal user whoami` shows your rights"
-});
+                let hint = if call.starts_with("Local/") {
+                    "this command addresses a node; `ps`, `stats` and `volume ls` show your stacks with --cluster"
+                } else {
+                    "`shoal user whoami` shows your rights"
+                };
+                return Details::new(ErrorCode::Forbidden, message).with_hint(hint);
             }
             Principal::Admin { name, .. } => format!("user {name}"),
         },

@@ -279,35 +279,35 @@ mod tests {
     }
 
     proptest! {
-            #[test]
-            fn messages_come_out_whole_however_they_arrive(cuts in proptest::collection::vec(1_usize..40, 1..60)) {
-                let expect = [Request::Hello { version: 1 }, update(), Request::End];
-                let sent: Vec<u8> = expect.iter().flat_map(|m| encode_frame(m).unwrap()).collect();
-                let mut frames = FrameDecoder::default();
-    let mut heard = Vec::new();
-    let mut rest = &sent[..];
-                for cut in cuts.into_iter().chain([sent.len()]) {
-                    let (now, later) = rest.split_at(cut.min(rest.len()));
-                    frames.input().extend_from_slice(now);
-                    rest = later;
-                    while let Some(message) = frames.take::<Request>().unwrap() {
-                        heard.push(message);
-                    }
+        #[test]
+        fn messages_come_out_whole_however_they_arrive(cuts in proptest::collection::vec(1_usize..40, 1..60)) {
+            let expect = [Request::Hello { version: 1 }, update(), Request::End];
+            let sent: Vec<u8> = expect.iter().flat_map(|m| encode_frame(m).unwrap()).collect();
+            let mut frames = FrameDecoder::default();
+            let mut heard = Vec::new();
+            let mut rest = &sent[..];
+            for cut in cuts.into_iter().chain([sent.len()]) {
+                let (now, later) = rest.split_at(cut.min(rest.len()));
+                frames.input().extend_from_slice(now);
+                rest = later;
+                while let Some(message) = frames.take::<Request>().unwrap() {
+                    heard.push(message);
                 }
-                prop_assert_eq!(heard, expect);
             }
+            prop_assert_eq!(heard, expect);
+        }
 
-            #[test]
-            fn any_bytes_are_a_message_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-                let mut frames = FrameDecoder::default();
-                let length = u32::try_from(bytes.len()).unwrap();
-                frames.input().extend_from_slice(&length.to_le_bytes());
-                frames.input().extend_from_slice(&bytes);
-                if let Ok(message) = frames.take::<Request>() {
-                    let again = encode_frame(&message.unwrap()).unwrap();
-                    let mut frames = FrameDecoder { bytes: again };
-                    prop_assert!(frames.take::<Request>().unwrap().is_some());
-                }
+        #[test]
+        fn any_bytes_are_a_message_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+            let mut frames = FrameDecoder::default();
+            let length = u32::try_from(bytes.len()).unwrap();
+            frames.input().extend_from_slice(&length.to_le_bytes());
+            frames.input().extend_from_slice(&bytes);
+            if let Ok(message) = frames.take::<Request>() {
+                let again = encode_frame(&message.unwrap()).unwrap();
+                let mut frames = FrameDecoder { bytes: again };
+                prop_assert!(frames.take::<Request>().unwrap().is_some());
             }
         }
+    }
 }

@@ -56,10 +56,10 @@ pub(super) fn thaw(cgroup: &Cgroup) -> io::Result<()> {
 pub(super) fn required_control_file(cgroup: &Cgroup) -> io::Result<PathBuf> {
     control_file(cgroup).ok_or_else(|| {
         let missing = if cgroup.hierarchies.is_empty() {
-"freezing needs a cgroup, and this rootless daemon has none: start it from a systemd login session, or for backups use `shoal volume update --backup-consistency stop`"
-} else {
-"this host has no freezer for control groups: mount its cgroup hierarchy"
-};
+            "freezing needs a cgroup, and this rootless daemon has none: start it from a systemd login session, or for backups use `shoal volume update --backup-consistency stop`"
+        } else {
+            "this host has no freezer for control groups: mount its cgroup hierarchy"
+        };
         io::Error::new(io::ErrorKind::Unsupported, missing)
     })
 }

@@ -9,9 +9,9 @@ use shoal_core::{
         RoutingOptions, RoutingSettings, RoutingSpec,
     },
     plan::dispatcher::TableCanary,
-    routing::routes::{ClosedStack, MovedPort},
+    routing::routes::{ClosedStack, MovedPort, ProxyProblem},
+    store::format::sentences,
 };
-use shoal_core::{routing::routes::ProxyProblem, store::format::sentences};
 
 same_variants!(RouteProtocol, v1::RouteProtocol, Http1, H2c, Https);
 same_variants!(PathMatch, v1::PathMatch, Prefix, Segments, Exact);

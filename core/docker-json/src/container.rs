@@ -20,11 +20,13 @@ use crate::{
     value::{extend, list, nanos, non_default, omit_empty},
 };
 use serde_json::{Value, json};
-use shoal_core::model::{
-    BlockIo, CdiDevices, CgroupSettings, ContainerSpec, Hook, IpcMode, Labels, Limits, LogSpec, NetworkMode,
-    PayloadKey, PayloadKind, Sandbox, UserNamespace,
+use shoal_core::{
+    model::{
+        BlockIo, CdiDevices, CgroupSettings, ContainerSpec, Hook, IpcMode, Labels, Limits, LogSpec,
+        NetworkMode, PayloadKey, PayloadKind, Sandbox, UserNamespace,
+    },
+    store::format::labels::Labelled as _,
 };
-use shoal_core::store::format::labels::Labelled as _;
 
 /// Writes a container spec. `keys` holds the resolved secrets and configs in the spec's order, or is empty if
 /// they are not known.
@@ -47,7 +49,7 @@ pub(crate) fn write(container: &ContainerSpec, keys: &[PayloadKey], dialect: Dia
         no_new_privileges: _, seccomp_unconfined: _, seccomp_profile: _, apparmor: _, system_paths_unconfined: _,
         // Written by `template::write`.
         limits: _, memory_swap: _, memory_swappiness: _, log: _, network: _, network_service: _,
-} = container;
+    } = container;
     let common = omit_empty(json!({
         "Image": image::write(image, image_digest.as_deref(), dialect),
         "Labels": container.shown_labels(),

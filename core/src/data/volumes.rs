@@ -25,12 +25,11 @@ pub mod writers;
 pub use presence::Presence;
 pub(crate) use sharing::sharers;
 
-use crate::model::DataName;
 use crate::{
     data::host_paths,
     model::{
-        ContainerSpec, HostPath, MountSource, Node, NodeId, NodeState, PROJECT_FOLDER_LABEL, Service,
-        ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, constraint, templates,
+        ContainerSpec, DataName, HostPath, MountSource, Node, NodeId, NodeState, PROJECT_FOLDER_LABEL,
+        Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, constraint, templates,
     },
     plan::{draft::Draft, orchestrator::tasks::slot_tasks},
     store::StoreView,

@@ -177,7 +177,7 @@ fn overlapped_run(
         TaskNode::Up(_) => Some(format!("run {} was still stopping", task.run)),
         TaskNode::Down(node) if now.since(node.status.at) < schedule.timeout.unwrap_or(LOST_RUN_DURATION) => {
             let run = task.run;
-let host = node.name();
+            let host = node.name();
             Some(format!(
                 "run {run} may still be active on node {host}, which is down; `shoal node rm {host}` ends the wait"
             ))

@@ -12,7 +12,7 @@ pub(crate) use progress::UpdateProgress;
 use crate::{
     model::{
         Availability, DesiredState, FailureAction, Outcome, RollbackOrigin, Service, Slot, TaskId, TaskState,
-        Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus,
+        Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, WaitCause, reason_texts::REPLACED,
     },
     plan::{
         canary, dependencies,
@@ -20,16 +20,12 @@ use crate::{
         orchestrator::{
             sharing,
             slot::{current_task, has_failed, is_desired, is_updating},
-            tasks::{InheritedState, create, has_unschedulable_node, slot_tasks},
+            tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop_with_cause},
         },
         outcome, rollback,
     },
     request::second_writers,
     store::StoreView,
-};
-use crate::{
-    model::{WaitCause, reason_texts::REPLACED},
-    plan::orchestrator::tasks::stop_with_cause,
 };
 
 /// How often an update checks the sidecars that it waits for. Their changes do not wake it.

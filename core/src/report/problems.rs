@@ -17,13 +17,12 @@ pub use quotas::of_quota;
 pub use redaction::redact;
 pub use services::of_service;
 
-use crate::routing::routes::ProxyProblem;
 use crate::{
     model::{
         HostCertificate, Node, NodeId, ServiceId, Stack, Timestamp, UserRights, WallTime,
         calendar::format_utc, reason_texts,
     },
-    routing::{floating, routes},
+    routing::{floating, routes, routes::ProxyProblem},
     store::{Object, StoreView, user_scope},
 };
 use std::{

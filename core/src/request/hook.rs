@@ -6,9 +6,10 @@ use super::{
     service,
     transaction::{PlanResult, Transaction},
 };
-use crate::model::{Labels, ServiceLifecycle};
 use crate::{
-    model::{Mode, Mount, MountSource, NodeId, RestartCondition, Service, ServiceSpec},
+    model::{
+        Labels, Mode, Mount, MountSource, NodeId, RestartCondition, Service, ServiceLifecycle, ServiceSpec,
+    },
     request::rejection::{Rejection, RejectionCode},
     routing::routes,
     store::StoreView,

@@ -1,8 +1,11 @@
 //! Finds the backup schedules that a request ends, and the backups that it lets expire earlier.
 
 use super::{Finding, FindingCode, Transition};
-use crate::model::DataName;
-use crate::{data::volumes::coverage::Coverage, model::BackupPolicy, store::StoreView};
+use crate::{
+    data::volumes::coverage::Coverage,
+    model::{BackupPolicy, DataName},
+    store::StoreView,
+};
 use std::collections::BTreeSet;
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {

@@ -3,13 +3,12 @@
 //! `second_writers` refuses the cases that a stack's file proves. Here, only the user knows whether both should run.
 
 use super::{Finding, FindingCode, Transition, data::is_system};
-use crate::model::DataName;
 use crate::{
     data::volumes::{
         self,
         writers::{writable_mounts, writes},
     },
-    model::Service,
+    model::{DataName, Service},
     request::second_writers::is_active,
     store::{StoreView, user_scope::stack_name},
 };

@@ -284,7 +284,7 @@ proptest! {
     #[test]
     fn histories_keep_every_property(history in history()) {
         let mut left = Store::new();
-let mut right = Store::new();
+        let mut right = Store::new();
         let mut snapshots = Vec::new();
         for (step, index) in history.iter().zip(1..) {
             let (raft_term, entry) = entry(&left, index, step);

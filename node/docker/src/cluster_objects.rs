@@ -6,8 +6,7 @@
 use crate::{error::ApiError, request::Request};
 use http::StatusCode;
 use shoal_api::{convert::error_details, v1::ErrorCode};
-use shoal_core::model::Labels;
-use shoal_core::request::rejection::RejectionSubject;
+use shoal_core::{model::Labels, request::rejection::RejectionSubject};
 
 /// Returns the `version` parameter, which every update requires. `kind` names the object.
 pub(crate) fn version(request: &Request, kind: &str) -> Result<u64, ApiError> {

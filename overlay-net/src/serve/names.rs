@@ -378,36 +378,36 @@ mod tests {
     }
 
     proptest! {
-            /// The table depends only on the current groups, not on the order of updates.
-            #[test]
-            fn updates_leave_nothing_behind(
-                steps in proptest::collection::vec((0..4_u8, proptest::option::of((0..2_u8, proptest::collection::vec((0..3_u8, 0..4_u8), 0..4)))), 0..30),
-            ) {
-                let mut names = Names::default();
-    let mut model = BTreeMap::new();
-                for (id, value) in steps {
-                    let id: GroupId = format!("g{id}").parse().unwrap();
-                    let value = value.map(|(network, records)| {
-                        let mut all: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
-                        for (name, host) in records {
-                            all.entry(format!("n{name}")).or_default().push([10, 0, 0, host].into());
-                        }
-                        GroupNames {
-                            network: format!("net{network}").parse().unwrap(),
-                            records: all.into_iter().map(|(n, a)| (n.parse().unwrap(), a)).collect(),
-                        }
-                    });
-                    names.apply(&Update { groups: vec![(id.clone(), value.clone())], ..Update::default() });
-                    match value {
-                        Some(value) => drop(model.insert(id, value)),
-                        None => drop(model.remove(&id)),
+        /// The table depends only on the current groups, not on the order of updates.
+        #[test]
+        fn updates_leave_nothing_behind(
+            steps in proptest::collection::vec((0..4_u8, proptest::option::of((0..2_u8, proptest::collection::vec((0..3_u8, 0..4_u8), 0..4)))), 0..30),
+        ) {
+            let mut names = Names::default();
+            let mut model = BTreeMap::new();
+            for (id, value) in steps {
+                let id: GroupId = format!("g{id}").parse().unwrap();
+                let value = value.map(|(network, records)| {
+                    let mut all: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
+                    for (name, host) in records {
+                        all.entry(format!("n{name}")).or_default().push([10, 0, 0, host].into());
                     }
+                    GroupNames {
+                        network: format!("net{network}").parse().unwrap(),
+                        records: all.into_iter().map(|(n, a)| (n.parse().unwrap(), a)).collect(),
+                    }
+                });
+                names.apply(&Update { groups: vec![(id.clone(), value.clone())], ..Update::default() });
+                match value {
+                    Some(value) => drop(model.insert(id, value)),
+                    None => drop(model.remove(&id)),
                 }
-                let mut again = Names::default();
-                for (id, value) in model {
-                    again.apply(&Update { groups: vec![(id, Some(value))], ..Update::default() });
-                }
-                prop_assert_eq!(format!("{names:?}"), format!("{again:?}"));
             }
+            let mut again = Names::default();
+            for (id, value) in model {
+                again.apply(&Update { groups: vec![(id, Some(value))], ..Update::default() });
+            }
+            prop_assert_eq!(format!("{names:?}"), format!("{again:?}"));
         }
+    }
 }

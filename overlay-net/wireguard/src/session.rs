@@ -330,21 +330,21 @@ pub(crate) mod tests {
     }
 
     proptest! {
-            #[test]
-            fn each_number_is_taken_once(steps in proptest::collection::vec((-9_000_i64..9_000, 0_i64..4), 1..200)) {
-                let mut window = ReplayWindow::default();
-    let mut seen = BTreeSet::new();
-    let mut at = 0_i64;
-                for (step, small) in steps {
-                    at = (at + if small == 0 { step } else { step % 70 }).max(0);
-                    let number = u64::try_from(at).unwrap();
-                    let highest = seen.last().copied().unwrap_or_default();
-                    let expect = number + WINDOW > highest && !seen.contains(&number);
-                    prop_assert_eq!(window.accept(number), expect, "{} after {}", number, highest);
-                    if expect {
-                        seen.insert(number);
-                    }
+        #[test]
+        fn each_number_is_taken_once(steps in proptest::collection::vec((-9_000_i64..9_000, 0_i64..4), 1..200)) {
+            let mut window = ReplayWindow::default();
+            let mut seen = BTreeSet::new();
+            let mut at = 0_i64;
+            for (step, small) in steps {
+                at = (at + if small == 0 { step } else { step % 70 }).max(0);
+                let number = u64::try_from(at).unwrap();
+                let highest = seen.last().copied().unwrap_or_default();
+                let expect = number + WINDOW > highest && !seen.contains(&number);
+                prop_assert_eq!(window.accept(number), expect, "{} after {}", number, highest);
+                if expect {
+                    seen.insert(number);
                 }
             }
         }
+    }
 }

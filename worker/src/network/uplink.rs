@@ -31,8 +31,9 @@ pub(crate) fn problem() -> Option<NodeProblem> {
     Some(NodeProblem {
         what: format!("containers cannot reach other machines: {failure:.300}"),
         remedy: "connect this machine to a network, or install slirp4netns, or run `shoal dev down` and `shoal dev up`".to_owned(),
-        kind: Some(NodeProblemKind::DegradedTraffic), ..NodeProblem::default()
-})
+        kind: Some(NodeProblemKind::DegradedTraffic),
+        ..NodeProblem::default()
+    })
 }
 
 /// Returns the address that `host-gateway` resolves to now, given that of the host's link to the router.

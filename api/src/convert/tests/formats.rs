@@ -7,8 +7,10 @@ use super::draw::ValueGen;
 use crate::v1;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, ReflectMessage as _, Value};
-use shoal_core::store::Object;
-use shoal_core::store::format::{self, PREVIOUS_RELEASE};
+use shoal_core::store::{
+    Object,
+    format::{self, PREVIOUS_RELEASE},
+};
 use std::collections::BTreeSet;
 
 const SEEDS: u64 = 300;

@@ -35,20 +35,19 @@ pub(crate) async fn run(client: &Client, args: UnlockKeyArgs) -> Result<()> {
 /// Adds a warning to an error if the command may have created a key. Managers use a new key as soon as it is
 /// stored, even if the command fails before printing it.
 pub(super) fn warn_about_new_key(creates_key: bool, outcome: Result<()>) -> Result<()> {
+    if !creates_key {
+        return outcome;
+    }
     outcome.map_err(|error| {
-        if creates_key {
-            Hinted {
-            // Use the original error as the message, including any hint that it ends with.
-            message: format!("{error:#}"),
-            hint:
-                "There may be a new unlock key despite this error: run `shoal cluster unlock-key` before a \
-                 manager restarts."
-                    .to_owned(),
+        let hint = "There may be a new unlock key despite this error: run `shoal cluster unlock-key` before a \
+                    manager restarts.";
+        // Use the original error as the message, including any hint that it ends with.
+        let message = format!("{error:#}");
+        Hinted {
+            message,
+            hint: hint.to_owned(),
         }
         .into()
-        } else {
-            error
-        }
     })
 }
 

@@ -7,7 +7,7 @@ use crate::{
     response::rpc_error,
 };
 use anyhow::{Result, ensure};
-use shoal_api::v1::{self};
+use shoal_api::v1;
 use shoal_core::{
     data::{
         host_paths,

@@ -7,11 +7,13 @@ use crate::{
     value::{list, omit_empty},
 };
 use serde_json::{Value, json};
-use shoal_core::model::{
-    EndpointMode, Labels, Mode, PayloadKey, PublishedPort, ResolvedNetworkUse, STACK_LABEL, Service,
-    ServiceSpec, UpdateConfig,
+use shoal_core::{
+    model::{
+        EndpointMode, Labels, Mode, PayloadKey, PublishedPort, ResolvedNetworkUse, STACK_LABEL, Service,
+        ServiceSpec, UpdateConfig,
+    },
+    store::format::labels::Labelled as _,
 };
-use shoal_core::store::format::labels::Labelled as _;
 use std::collections::BTreeMap;
 
 /// Writes a service's spec, with the IDs to which its networks, secrets and configs were resolved.

@@ -168,7 +168,7 @@ proptest! {
         found.docker_spec.clone_from(&current.docker_spec);
         // Both notations are equivalent to the image's health check and the digest that the tag had.
         let container = &mut found.task.container;
-let expected = &current.task.container;
+        let expected = &current.task.container;
         if container.health.clone().unwrap_or_default() == expected.health.clone().unwrap_or_default() {
             container.health.clone_from(&expected.health);
         }

@@ -14,7 +14,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The overlaps that the deployed specs forbid for a task.  
+/// The overlaps that the deployed specs forbid for a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterLimits {
     /// The targets of the task's writable mounts whose data its service no longer declares.

@@ -95,7 +95,7 @@ impl Task {
     /// task, so it can be adopted.
     ///
     /// A requested stop has the wait code `Stopping`. A disconnected task has `NodeNotTaken`, or `NoReadyNode` once its
-    /// connections are closed.  
+    /// connections are closed.
     pub fn is_disconnected(&self) -> bool {
         self.desired == DesiredState::Shutdown
             && matches!(

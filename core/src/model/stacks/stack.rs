@@ -26,7 +26,7 @@ pub struct Stack {
     pub revision: u64,
     /// Earlier deploys, oldest first.
     pub history: Vec<StackRevision>,
-    /// The revision with which the current deploy left each of its services.  
+    /// The revision with which the current deploy left each of its services.
     #[serde(default)]
     pub deployed: BTreeMap<ServiceId, u64>,
     #[serde(default)]

@@ -40,13 +40,13 @@ mod tests {
     use super::*;
 
     proptest::proptest! {
-            #[test]
-            fn a_value_may_contain_separators(separator in "[=:]", value in "[=:{ä].*") {
-                let seccomp = format!("seccomp{separator}{value}");
-    let apparmor = format!("apparmor{separator}{value}");
-                proptest::prop_assert_eq!(parse_security_opt(&seccomp), Some(SecurityOpt::SeccompProfile(&value)));
-                proptest::prop_assert_eq!(parse_security_opt(&apparmor), Some(SecurityOpt::Apparmor(&value)));
-                proptest::prop_assert_eq!(parse_security_opt(&value), None);
-            }
+        #[test]
+        fn a_value_may_contain_separators(separator in "[=:]", value in "[=:{ä].*") {
+            let seccomp = format!("seccomp{separator}{value}");
+            let apparmor = format!("apparmor{separator}{value}");
+            proptest::prop_assert_eq!(parse_security_opt(&seccomp), Some(SecurityOpt::SeccompProfile(&value)));
+            proptest::prop_assert_eq!(parse_security_opt(&apparmor), Some(SecurityOpt::Apparmor(&value)));
+            proptest::prop_assert_eq!(parse_security_opt(&value), None);
         }
+    }
 }

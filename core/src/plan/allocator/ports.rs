@@ -3,10 +3,9 @@
 //! A `host` mode port is bound only on nodes that run a task, so two services may share it and the scheduler
 //! keeps their tasks apart. An `ingress` port is bound on every node.
 
-use crate::request::rejection::RejectionSubject;
 use crate::{
     model::{PortMode, Protocol, PublishedPort, Service, ServiceId, ServiceSpec},
-    request::rejection::{Rejection, RejectionCode},
+    request::rejection::{Rejection, RejectionCode, RejectionSubject},
     store::StoreView,
 };
 use std::{

@@ -37,7 +37,7 @@ enum Verdict {
     AwaitNode,
     /// The task shares the namespaces of a task that is still disconnected.
     AwaitSharedContainer,
-    /// Adopt the task when its node reports it, or at this time.  
+    /// Adopt the task when its node reports it, or at this time.
     AdoptBy(Timestamp),
 }
 

@@ -4,11 +4,10 @@
 //! slot does not run two containers at once.
 
 use super::{sharing, slot};
-use crate::model::{Wait, WaitCause};
 use crate::{
     model::{
         DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service, Slot,
-        StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
+        StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, Wait, WaitCause, WaitCode, WaitOwner,
     },
     plan::{
         allocator::{AddressesExhausted, lagging_node_message, reserved},

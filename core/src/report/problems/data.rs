@@ -66,7 +66,7 @@ fn second_copies(view: &StoreView, node: &Node) -> Vec<Problem> {
             let home = view.node(&homes.get(number)?.node)?;
             let is_left = *identity::of(home, name)? != record.id && homes.values().all(|it| it.node != node.id);
             let here = node.name();
-let there = home.name();
+            let there = home.name();
             is_left.then(|| Subject::Volume(name.clone()).has(
                 "data-split",
                 format!("{writer}.{number} wrote to it on node {here}, but now uses another copy on node {there}"),

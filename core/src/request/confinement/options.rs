@@ -7,12 +7,9 @@ use crate::{
     data::volumes::owners::has_options,
     model::{
         ContainerSpec, ENABLE_ICC, ENCRYPTED, Labels, MTU_OPTION, MountSource, NetworkMode, NetworkSpec,
-        PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, STACK_LABEL, Sandbox,
+        PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, STACK_LABEL, Sandbox, ServiceLifecycle,
     },
     request::privileges::first_privilege,
-};
-use crate::{
-    model::ServiceLifecycle,
     store::format::labels::{HOOK_OF, KEEPS_FILES, REMOVE_AT_END},
 };
 

@@ -34,22 +34,23 @@ pub fn of_driver(name: &str, driver: &VolumeDriver) -> Option<String> {
 
 /// Returns the warnings for giving a volume a policy of its own. `is_new` is whether the caller creates the volume next.
 pub fn of_volume_policy(view: &StoreView, name: &str, policy: &BackupPolicy, is_new: bool) -> Vec<String> {
-    let absent = (!DataName::parse(name).exists(view)).then(|| { let services = Vec::from_iter(view.services().map(|it| &**it));
-let survey = Survey::default();
-        let mounts = DataMount::all(&services, &survey);
-        match mounts.iter().filter(|it| it.name == name).find_map(|it| it.external.as_ref()) {
-            Some(reason) => Some(not_on_disk(name, reason)),
-            None if is_new => None,
-            None => Some(format!(
-                "no node has a volume named {name} yet on its own disk; the settings apply once one does, but volumes of plugins \
-                 and mounted file systems are never backed up"
-            )),
-        }
-    });
-    of_store(view, policy)
-        .into_iter()
-        .chain(absent.flatten())
-        .collect()
+    let mut warnings = Vec::from_iter(of_store(view, policy));
+    if DataName::parse(name).exists(view) {
+        return warnings;
+    }
+    let services = Vec::from_iter(view.services().map(|it| &**it));
+    let survey = Survey::default();
+    let mounts = DataMount::all(&services, &survey);
+    let mut own_mounts = mounts.iter().filter(|it| it.name == name);
+    if let Some(reason) = own_mounts.find_map(|it| it.external.as_ref()) {
+        warnings.push(not_on_disk(name, reason));
+    } else if !is_new {
+        warnings.push(format!(
+            "no node has a volume named {name} yet on its own disk; the settings apply once one does, but volumes of plugins \
+             and mounted file systems are never backed up"
+        ));
+    }
+    warnings
 }
 
 /// Returns whether the stack's file asks for backups of a container's data.

@@ -79,7 +79,7 @@ fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
         }
         let node = view.node(&location.node)?;
         let first = location.volume;
-let here = node.name();
+        let here = node.name();
         if !is_allowed(node, spec) {
             return Some(format!(
                 "{name} mounts {first} on node {here}, which its constraints exclude, so its task waits; use \

@@ -36,8 +36,8 @@ impl SourceStore {
                 updated: Some(BackupStore { location: location.clone(), ..store.clone() }),
                 warning: (best != Some((true, true))).then(|| {
                     let name = &store.name;
-let old = address(&store.location);
-let new = address(location);
+                    let old = address(&store.location);
+                    let new = address(location);
                     format!("the backup store {name} is now {new} instead of {old}; every node must be able to reach it")
                 }),
             },

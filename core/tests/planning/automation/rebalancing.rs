@@ -94,7 +94,7 @@ proptest! {
         });
         new.chars().for_each(|zone| join(&mut world, zone));
         let before = spread(&world, "web");
-let moves = planned(&world);
+        let moves = planned(&world);
         run(&mut world, &rebalance());
         assert_explains(&world, "web", &format!("completed, {moves} moved"));
         let after = spread(&world, "web");

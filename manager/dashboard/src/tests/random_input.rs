@@ -46,7 +46,7 @@ proptest! {
     fn any_frames_get_well_formed_replies(frames in vec(prop_oneof![4 => frame(), 1 => value()], 0..12)) {
         Builder::new_current_thread().enable_all().build()?.block_on(async {
             let rig = Rig::new();
-let (output, mut replies) = mpsc::channel(64);
+            let (output, mut replies) = mpsc::channel(64);
             let mut calls = Calls::new(rig.dashboard.routes.clone(), Extensions::new(), output);
             for frame in frames.into_iter().flat_map(serde_json::from_value) {
                 soon(calls.handle(frame)).await;
@@ -66,7 +66,7 @@ let (output, mut replies) = mpsc::channel(64);
         Builder::new_current_thread().enable_all().build()?.block_on(async {
             let rig = Rig::new();
             let mut broken = rig.log_in().await;
-let mut other = rig.log_in().await;
+            let mut other = rig.log_in().await;
             broken.0.get_mut().write_all(&bytes).await.unwrap();
             broken.0.get_mut().shutdown().await.unwrap();
             assert_eq!(broken.receive().await, Value::Null);

@@ -5,10 +5,9 @@ use lettre::{
     AsyncSmtpTransport, AsyncTransport as _, Tokio1Executor, address::Envelope, message::header::ContentType,
 };
 use reqwest::{Url, header::CONTENT_TYPE, redirect::Policy};
-use shoal_core::model::reason_texts::PARTLY_DELIVERED;
 use shoal_core::{
     error_chain,
-    model::{AlertFormat, AlertSpec},
+    model::{AlertFormat, AlertSpec, reason_texts::PARTLY_DELIVERED},
 };
 use std::time::Duration;
 use tokio::{task::spawn_blocking, time::timeout};

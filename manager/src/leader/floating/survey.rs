@@ -26,7 +26,7 @@ pub(super) enum Verdict {
     Unfit(Option<String>),
 }
 
-/// A candidate's reach, or its obstacle.  
+/// A candidate's reach, or its obstacle.
 type Offer = Result<(NodeId, Reach), String>;
 
 impl Verdict {

@@ -44,7 +44,7 @@ impl PendingCalls {
 }
 
 impl RelaySender {
-    /// Opens the relay stream.  
+    /// Opens the relay stream.
     pub(crate) async fn open(channel: Channel) -> Result<Self, Status> {
         let (calls, queue) = mpsc::channel(QUEUE_LEN);
         let pending = PendingCalls::default();

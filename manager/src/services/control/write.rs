@@ -6,7 +6,6 @@
 use super::{ControlService, images, refusal_status, write_error_status};
 use crate::access::{CallScope, Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
-use shoal_core::review::Gate;
 use shoal_core::{
     model::{ClusterSpec, IdGen, RequestId, ServiceSpec, StackSpec, Version},
     plan::{allocator::TableProgress, dispatcher::Position},
@@ -14,7 +13,7 @@ use shoal_core::{
         self, Request, RequestContext, Response,
         rejection::{Rejection, RejectionCode},
     },
-    review::{self, Finding},
+    review::{self, Finding, Gate},
     store::{Change, StoreView, format, resolve},
 };
 use tonic::Status;

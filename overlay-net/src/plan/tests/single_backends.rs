@@ -86,7 +86,7 @@ proptest! {
     fn narrow_plans_converge(batches in proptest::collection::vec((edits(), any::<bool>()), 1..6)) {
         let mut old = mesh_state(None);
         let mut observed = converge(&old);
-let local = old.endpoints.clone();
+        let local = old.endpoints.clone();
         for (edits, is_attached) in batches {
             let mut new = old.clone();
             new.endpoints = if is_attached { local.clone() } else { BTreeMap::new() };

@@ -106,8 +106,8 @@ proptest! {
         let [first_copy, second_copy] = [7, 8].map(|epoch| restored_cluster(&history(1, 1), epoch));
         let mut writers = [history(1, 1), history(1, 2), history(2, 1), first_copy, second_copy];
         let mut backups = Vec::new();
-let pinned = 0;
-let requested = 1;
+        let pinned = 0;
+        let requested = 1;
         for (index, &(writer, now, kind)) in steps.iter().enumerate() {
             let history = &mut writers[writer];
             let backup = back_up(history, &mut backups, &index.to_string(), now);

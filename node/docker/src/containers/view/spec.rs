@@ -94,7 +94,7 @@ fn describe(spec: &ContainerSpec) -> Value {
         labels: _, network: _, network_service: _, limits: _, memory_swap: _, cpu_shares: _, cpuset: _, cgroup: _,
         // Docker's containers lack these.
         image_digest: _, payloads: _, post_start: _, pre_stop: _, literal: _, probe: _, lifecycle: _,
-} = spec;
+    } = spec;
     let shared = |other: &Option<String>| other.as_ref().map(|other| format!("container:{other}"));
     let paths = |custom: &Option<Vec<String>>| custom.clone().or(system_paths_unconfined.then(Vec::new));
     let log = log::write(log, Dialect::Engine).unwrap_or_default();

@@ -149,7 +149,7 @@ proptest! {
     #[test]
     fn corrupted_streams_change_nothing_outside(edits in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4)) {
         let sandbox = Sandbox::new();
-let mut stream = valid_stream();
+        let mut stream = valid_stream();
         let before = sandbox.surroundings();
         for (index, byte) in edits {
             *index.get_mut(&mut stream) = byte;
