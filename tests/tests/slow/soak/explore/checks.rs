@@ -4,7 +4,7 @@
 //! at first sight.
 
 use super::{
-    model::{Expectation, check_migration_order, check_single_writer},
+    model::{Expectation, check_single_writer},
     operator::Operator,
     project::{DATABASE, STACK, Service},
     records::{Period, Records},
@@ -160,7 +160,7 @@ impl Operator<'_> {
             verdict.with_context(|| format!("task {} of {}", page.task, service.name))?;
         }
         self.model.executions.extend(page.executions.iter().cloned());
-        check_migration_order(page)
+        self.model.check_migration_order(page)
     }
 
     /// Checks what must hold by the deadline.

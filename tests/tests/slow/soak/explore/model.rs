@@ -18,7 +18,9 @@ pub(super) struct Model {
     pub(super) revisions: BTreeMap<u64, Project>,
     newest_migration: Option<u32>,
     /// The migration that the database must have. A restore or rollback ends that promise.
-    pub(super) due_migration: Option<u32>,
+    due_migration: Option<u32>,
+    /// How often the database has been restored. Each time, the next deploy repeats the migration.
+    database_restores: usize,
     /// All executions of the scheduled job that the database has ever shown.
     pub(super) executions: BTreeSet<String>,
     /// The records of each backup that has been restored, by its ID.
@@ -54,6 +56,7 @@ impl Model {
             revisions: BTreeMap::new(),
             newest_migration: None,
             due_migration: None,
+            database_restores: 0,
             executions: BTreeSet::new(),
             backups: BTreeMap::new(),
             manual_backups: Vec::new(),
@@ -95,6 +98,12 @@ impl Model {
             self.due_migration = None;
         }
         Ok(())
+    }
+
+    /// Records a restore of the database's volume.
+    pub(super) fn restore_database(&mut self) {
+        self.due_migration = None;
+        self.database_restores += 1;
     }
 
     /// Makes `project` the expected one, unless the command was refused. Returns whether it did.
@@ -235,6 +244,17 @@ impl Model {
         Ok(())
     }
 
+    /// Checks that no migration has run after a newer one, and that only restores have led to repetitions.
+    pub(super) fn check_migration_order(&self, page: &Page) -> Result<()> {
+        let found = &page.migrations;
+        let repetitions = found.windows(2).filter(|pair| pair[0] == pair[1]).count();
+        ensure!(
+            found.is_sorted() && repetitions <= self.database_restores,
+            "a migration ran again: {found:?}"
+        );
+        Ok(())
+    }
+
     /// Checks that the job has not been executed more often than its history has runs.
     pub(super) fn check_executions(&self, runs: usize) -> Result<()> {
         let count = self.executions.len();
@@ -274,22 +294,12 @@ pub(super) fn check_single_writer(page: &Page) -> Result<()> {
     Ok(())
 }
 
-/// Checks that each migration has run once, and none after a newer one.
-pub(super) fn check_migration_order(page: &Page) -> Result<()> {
-    let found = &page.migrations;
-    ensure!(
-        found.is_sorted_by(|a, b| a < b),
-        "a migration ran again: {found:?}"
-    );
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::{
         Expectation,
         Expectation::{Nothing, Runs, RunsOrIsReported},
-        Model, Page, Project, Records, check_migration_order, check_single_writer,
+        Model, Page, Project, Records, check_single_writer,
     };
     use crate::soak::explore::project::{Bind, Policy};
     use anyhow::Result;
@@ -405,9 +415,12 @@ mod tests {
         let mut model = deployed()?;
         model.check_migrated(&page(2, 2, "1 2")?)?;
         assert!(model.check_migrated(&page(2, 2, "1")?).is_err());
-        check_migration_order(&page(2, 2, "1 2")?)?;
-        assert!(check_migration_order(&page(2, 2, "1 2 2")?).is_err());
-        assert!(check_migration_order(&page(2, 2, "1 2 1")?).is_err());
+        model.check_migration_order(&page(2, 2, "1 2")?)?;
+        assert!(model.check_migration_order(&page(2, 2, "1 2 2")?).is_err());
+        model.restore_database();
+        model.check_migration_order(&page(2, 2, "1 2 2")?)?;
+        assert!(model.check_migration_order(&page(2, 2, "1 2 2 2")?).is_err());
+        assert!(model.check_migration_order(&page(2, 2, "1 2 1")?).is_err());
         model.executions.extend(["a", "b"].map(str::to_owned));
         assert!(model.check_executions(1).is_err());
         model.check_executions(2)

@@ -403,7 +403,7 @@ impl<'a> Operator<'a> {
                 .context("the restored backup has expired")?;
             writer.ledger().restore(records.clone(), period);
             if name == DATABASE {
-                self.model.due_migration = None;
+                self.model.restore_database();
             }
             if kind == Restore::OnAnotherNode {
                 self.expect_volume_on(&volume, destination)?;
