@@ -7,7 +7,10 @@ use shoal_core::{
     plan::dispatcher::tables_for,
     store::{Event, Object, StoreView},
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+/// How long the manual promises to keep the connections to a task whose node is down.
+const CONNECTION_GRACE: Duration = Duration::from_secs(30);
 
 /// The tasks that must survive the outage of their node.
 #[derive(Debug, Default)]
@@ -120,7 +123,10 @@ fn explains_stop(view: &StoreView, event: &Event, task: &Task) -> bool {
 
 /// Checks that other nodes keep their connections to a task whose replacement has no node, and open no new ones.
 fn check_connections(before: &StoreView, view: &StoreView, task: &Task) -> Result<(), String> {
-    if replacement(view, task).is_some_and(|next| next.status.state >= TaskState::Assigned) {
+    // One batch of events can span the whole time, if the leader's clock has jumped.
+    let own_node = task.node.as_ref().and_then(|id| view.node(id));
+    let has_expired = own_node.is_some_and(|node| view.now().since(node.status.at) >= CONNECTION_GRACE);
+    if has_expired || replacement(view, task).is_some_and(|next| next.status.state >= TaskState::Assigned) {
         return Ok(());
     }
     for node in view.nodes().filter(|node| task.node.as_ref() != Some(&node.id)) {
