@@ -37,6 +37,24 @@ impl DataUse<'_> {
         other.path.starts_with(&self.path)
             && (self.is_volume || (!is_system(&path) && host_paths::is_data(view, &path)))
     }
+
+    /// Returns whether this mount may yet turn out to hold data. Its node knows that only once the service has run.
+    fn is_undecided(&self, view: &StoreView) -> bool {
+        let path = self.path.to_string_lossy();
+        let has_run = view.service_by_name(self.service).is_some_and(|service| {
+            view.tasks_of_service(&service.id)
+                .any(|task| task.status.has_run())
+        });
+        let is_reported = view.nodes().any(|node| host_paths::state(node, &path).is_some());
+        !(is_system(&path) || (has_run && is_reported))
+    }
+
+    /// Returns whether the two mounts have data in common, or may have.
+    fn shares_data_with(&self, other: &Self, view: &StoreView) -> bool {
+        self.contains(other, view)
+            || other.contains(self, view)
+            || (self.path == other.path && self.is_undecided(view))
+    }
 }
 
 pub(super) fn check(
@@ -131,7 +149,7 @@ fn find_pair<'a>(
     current.difference(&declared).find_map(|extra| {
         let rival = current.iter().find(|other| {
             other.service != extra.service
-                && (extra.contains(other, view) || other.contains(extra, view))
+                && extra.shares_data_with(other, view)
                 && !files
                     .iter()
                     .any(|file| file.contains(extra) && file.contains(*other))

@@ -28,7 +28,7 @@ pub(super) fn give_volume(world: &mut World, node: &NodeId, volume: &str) {
     world.settle();
 }
 
-fn report_path(world: &mut World, node: &NodeId, path: &str, state: HostPath) {
+pub(super) fn report_path(world: &mut World, node: &NodeId, path: &str, state: HostPath) {
     let mut description = world.view().node(node).unwrap().description.clone().unwrap();
     description.host_paths.insert(path.to_owned(), state);
     world.open_session(node, description);

@@ -1,6 +1,6 @@
 //! Tests of the changes and warnings that a deploy reports, and of the backup policies that an operator may deploy.
 
-use super::data::{add_node, service, volume};
+use super::data::{add_node, report_path, service, volume};
 use super::world::World;
 use shoal_core::{
     model::*,
@@ -132,6 +132,32 @@ fn a_likely_rename_that_cannot_be_refused_gets_a_warning() {
             warns,
             "{response}"
         );
+    }
+}
+
+#[test]
+fn a_rename_needs_pruning_until_its_bind_mount_is_known_to_hold_no_data() {
+    const PATH: &str = "/srv/shop";
+    let stack = |name: &str| Request::DeployStack {
+        spec: shop(|spec| {
+            spec.services = [(name.into(), service(name, 1, MountSource::bind(PATH, true)))].into();
+        }),
+        prune: false,
+    };
+    for (is_reported, has_run) in [(false, false), (true, false), (false, true), (true, true)] {
+        let mut world = cluster(0);
+        let node = add_node(&mut world, "n1");
+        if is_reported {
+            // A path that exists and gets no identity is a file or a socket.
+            report_path(&mut world, &node, PATH, HostPath::Present);
+        }
+        world.request(&stack("db")).unwrap();
+        if has_run {
+            world.run_workers();
+        }
+        let refusal = world.request(&stack("pg")).err().map(|refusal| refusal.code);
+        let expected = (!(is_reported && has_run)).then_some(RejectionCode::InUse);
+        assert_eq!(refusal, expected, "reported: {is_reported}, run: {has_run}");
     }
 }
 
