@@ -41,6 +41,23 @@ pub(super) fn set_restart_default(spec: &mut StackSpec, loaded: &Loaded, deploye
     }
 }
 
+/// Lets the services that keep their files go on doing so, because their replicas would otherwise get empty anonymous volumes.
+pub(super) fn carry_over_kept_files(spec: &mut StackSpec, deployed: &Deployed) {
+    for (name, service) in &mut spec.services {
+        if let Some(old) = deployed.get(name)
+            && can_keep_files(service)
+        {
+            let generation = &old.service.spec.task.container.lifecycle.kept_files;
+            service.task.container.lifecycle.kept_files.clone_from(generation);
+        }
+    }
+}
+
+/// Returns false for a scheduled job, each run of which starts afresh, as on servers.
+fn can_keep_files(service: &ServiceSpec) -> bool {
+    service.automation.schedule.is_none()
+}
+
 /// Makes the deploy replace the tasks of the chosen services.
 pub(super) fn recreate(spec: &mut StackSpec, deployed: &Deployed, is_chosen: impl Fn(&str) -> bool) {
     for (name, service) in spec.services.iter_mut().filter(|(name, _)| is_chosen(name)) {
@@ -57,6 +74,7 @@ pub(super) fn adapt_for_development(
     deployed: &Deployed,
     renews: impl Fn(&str) -> bool,
 ) {
+    carry_over_kept_files(spec, deployed);
     for (name, service) in &mut spec.services {
         service
             .labels
@@ -65,11 +83,8 @@ pub(super) fn adapt_for_development(
         if !loaded.with_restart.contains(name) && !service.mode.is_job() {
             service.task.restart.condition = RestartCondition::None;
         }
-        // Each run of a schedule starts afresh, as on servers.
-        if service.automation.schedule.is_none() {
-            let old = deployed
-                .get(name)
-                .and_then(|old| old.service.spec.task.container.lifecycle.kept_files.as_ref());
+        if can_keep_files(service) {
+            let old = service.task.container.lifecycle.kept_files.as_ref();
             let generation = old.and_then(|text| text.parse::<u64>().ok());
             let generation = generation.map_or(1, |number| number.saturating_add(renews(name).into()));
             service.task.container.lifecycle.kept_files = Some(generation.to_string());

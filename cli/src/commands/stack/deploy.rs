@@ -190,6 +190,7 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
     let (connection, loaded, mut spec) = load(client, &args, &mut args.compose.read(name, false)?).await?;
     let deployed = conventions::by_short_name(services_of(&connection, &spec.name).await?);
     conventions::set_restart_default(&mut spec, &loaded, &deployed, false);
+    conventions::carry_over_kept_files(&mut spec, &deployed);
     conventions::recreate(&mut spec, &deployed, |_| args.force_recreate);
     apply(connection, args, loaded, spec).await
 }

@@ -128,9 +128,9 @@ fn docker_update_keeps_shoal_only_settings() -> Result<()> {
     host.finish()
 }
 
-/// `docker stack deploy` sends only the labels of its file, while the API shows a service's modes among its labels.
+/// Only `up` makes a service keep its files, and the compose file does not say so.
 #[test]
-fn docker_deploy_keeps_the_anonymous_volume_of_a_project() -> Result<()> {
+fn stack_deploys_of_both_clients_keep_the_anonymous_volume_of_a_project() -> Result<()> {
     let host = Host::with_busybox("modes")?;
     let file = host.dir().join("stack.yaml").display().to_string();
     let stack = "version: '3.8'\nservices:\n  db:\n    image: busybox:1\n    command: sleep 1000\n    \
@@ -148,6 +148,13 @@ fn docker_deploy_keeps_the_anonymous_volume_of_a_project() -> Result<()> {
         Ok(tasks)
     })?;
     let table = host.shoal(&["exec", &new[0], "cat", "/data/table"])?;
+    ensure!(table == "rows\n", "{table}");
+
+    std::fs::write(&file, format!("{stack}    environment: [A=2]\n"))?;
+    host.shoal(&["stack", "deploy", "-q", "-c", &file, "shop"])?;
+    let newest = host.running("shop_db", 1)?;
+    ensure!(newest != new, "the task was not replaced");
+    let table = host.shoal(&["exec", &newest[0], "cat", "/data/table"])?;
     ensure!(table == "rows\n", "{table}");
     host.finish()
 }
