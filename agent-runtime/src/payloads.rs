@@ -38,6 +38,9 @@ pub struct PayloadFile {
     pub gid: u32,
     /// Permission bits.
     pub mode: u32,
+    /// Whether this is a config, whose content may be shown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_public: bool,
 }
 
 /// The contents of a container's [`PayloadFile`]s, in the same order. Zeroed on drop.
@@ -192,6 +195,7 @@ mod tests {
             uid: 5,
             gid: 6,
             mode,
+            is_public: false,
         };
         let files = vec![file("/run/secrets/a", 0o400), file("/etc/run.sh", 0o4755)];
         let contents: Contents = vec![b"hunter2".to_vec().into(), vec![7; 100_000].into()];

@@ -33,6 +33,7 @@ mod process;
 pub(crate) mod remove;
 mod reserve;
 mod sealed;
+mod secret_values;
 mod sharing;
 pub(crate) mod start;
 pub(crate) mod stats;

@@ -16,6 +16,7 @@ mod record;
 mod replace;
 mod seed;
 mod spec;
+mod trash;
 pub(crate) mod usage;
 
 #[cfg(test)]
@@ -525,8 +526,8 @@ impl Shared {
         changed.map_err(|source| VolumeError::Disk { name, source })
     }
 
-    fn remove(&self, name: &str, users: Vec<String>) -> Result<(), VolumeError> {
-        let _guard = self.lock();
+    /// Checks that the volume may be removed, and returns its directory. The caller must hold the lock.
+    fn prepare_removal(&self, name: &str, users: Vec<String>) -> Result<PathBuf, VolumeError> {
         let path = self.dir.join(name);
         if !path.is_dir() {
             return Err(VolumeError::NotFound {
@@ -540,15 +541,21 @@ impl Shared {
             });
         }
         self.check_not_kept(name)?;
-        let driver = self
-            .read(name)
-            .map_or_else(|_| options::LOCAL.to_owned(), |volume| volume.driver);
-        let temp_dir = self.dir.join(format!("{TEMP_PREFIX}{name}"));
         // Unmount first, so that the files of the mounted file system are not deleted.
         unmount(&path.join("_data")).map_err(|source| VolumeError::Mount {
             name: name.to_owned(),
             source,
         })?;
+        Ok(path)
+    }
+
+    fn remove(&self, name: &str, users: Vec<String>) -> Result<(), VolumeError> {
+        let _guard = self.lock();
+        let path = self.prepare_removal(name, users)?;
+        let driver = self
+            .read(name)
+            .map_or_else(|_| options::LOCAL.to_owned(), |volume| volume.driver);
+        let temp_dir = self.dir.join(format!("{TEMP_PREFIX}{name}"));
         let removed = remove_tree(&temp_dir)
             .and_then(|()| std::fs::rename(&path, &temp_dir).on("remove", &path))
             .inspect(|()| {

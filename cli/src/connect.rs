@@ -346,6 +346,14 @@ impl Connection {
         named.unwrap_or("self").to_owned()
     }
 
+    /// Returns false on a worker and on a node that is in no cluster, which reach no other node.
+    pub(crate) async fn is_manager(&self) -> bool {
+        self.is_remote || {
+            let status = self.bootstrap().status(shoal_api::v1::StatusRequest {}).await;
+            status.is_ok_and(|status| status.get_ref().role() == shoal_api::v1::Role::Manager)
+        }
+    }
+
     /// Directs node-local calls (images, volumes, containers) to `node`.
     pub(crate) fn for_node(mut self, node: &str) -> Result<Self> {
         let name = HeaderValue::from_str(node);

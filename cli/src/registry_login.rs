@@ -3,7 +3,7 @@
 //! Credentials are looked up by image name. As in Docker, registries without a login are skipped.
 
 use crate::{
-    commands::request_id,
+    commands::{request_id, service::print_warnings},
     connect::Connection,
     docker_config::{DockerConfig, Login},
     output::note,
@@ -59,13 +59,25 @@ pub(crate) async fn send_to_cluster<'a>(
     }
     for (registry, names) in users {
         if let Some(login) = find(registry)? {
-            let request = v1::KeepLoginRequest {
-                login: Some(login),
-                request_id: request_id(),
-                services: names.into_iter().filter(|name| !name.is_empty()).collect(),
-            };
-            connection.images().keep_login(request).await.map_err(rpc_error)?;
+            store(connection, login, Some(names)).await?;
         }
     }
+    Ok(())
+}
+
+/// Stores a login in the cluster for these services, or else for all stacks.
+pub(crate) async fn store(
+    connection: &Connection,
+    login: v1::RegistryLogin,
+    services: Option<BTreeSet<String>>,
+) -> Result<()> {
+    let request = v1::KeepLoginRequest {
+        login: Some(login),
+        request_id: request_id(),
+        is_shared: services.is_none(),
+        services: services.into_iter().flatten().collect(),
+    };
+    let response = connection.images().keep_login(request).await.map_err(rpc_error)?;
+    print_warnings(&response.get_ref().warnings);
     Ok(())
 }

@@ -20,6 +20,7 @@ pub(crate) mod service;
 pub(crate) mod stack;
 pub(crate) mod stats;
 pub(crate) mod task;
+pub(crate) mod trash;
 pub(crate) mod usage;
 pub(crate) mod user;
 pub(crate) mod volume;

@@ -4,4 +4,6 @@ pub mod backup_schedule;
 pub mod host_paths;
 pub mod mirror;
 pub mod needs;
+pub mod secrets;
+pub mod trash;
 pub mod volumes;

@@ -68,16 +68,17 @@ pub use networking::route::{
 };
 pub use networking::route_options::{ANY_HOST, PathMatch, RouteOptions, RoutingOptions};
 pub use node::{
-    Availability, HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, ManagerStatus, Node,
-    NodeDescription, NodeEncryption, NodeProblem, NodeProblemKind, NodeSpec, NodeState, NodeStatus,
-    PathFault, Platform, Role, host_of, split_version,
+    Availability, HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, MAX_UNLISTED_VOLUMES,
+    ManagerStatus, Node, NodeDescription, NodeEncryption, NodeProblem, NodeProblemKind, NodeSpec, NodeState,
+    NodeStatus, PathFault, Platform, Role, host_of, split_version,
 };
 pub use payload::{
-    Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
+    KeptSecret, Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
 };
 pub use project::{
-    PROJECT_CHOSEN_LABEL, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL,
-    built_image, built_stack, file_identity, is_project_image, project_digest, project_stack,
+    PROJECT_CHOSEN_LABEL, PROJECT_CONTENT, PROJECT_FILES_LABEL, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY,
+    PROJECT_SEED_LABEL, built_image, built_stack, file_identity, is_project_image, project_digest,
+    project_stack,
 };
 pub use resources::{CpuNanos, Resources};
 pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
@@ -96,7 +97,9 @@ pub use stacks::maintenance::{MAX_PAGE_BYTES, Maintenance};
 pub use standalone::{
     LiveLimits, StandaloneSpec, StopOptions, anonymous_volume, is_anonymous_volume_of, uses_volume,
 };
+pub use storage::deleted::DeletedVolume;
 pub use storage::mirror::{CopyReport, CopyState, Generation, Handover, Mirror, MirrorCopy, MirrorPhase};
+pub use storage::replica_volume::{VolumeOwner, VolumeSlot};
 pub use task::{DesiredState, RestartHistory, Slot, Task, TaskReason, TaskState, TaskStatus};
 pub use time::{Timestamp, WallTime};
 pub use trust::{ApprovedImage, JoinTicket, RootRotation, RotationPhase, Trust};

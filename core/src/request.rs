@@ -15,6 +15,7 @@ mod cluster;
 mod cluster_backup;
 pub mod confinement;
 mod container;
+mod data_secrets;
 mod ended_backups;
 pub(crate) mod endpoint;
 mod floating;
@@ -73,6 +74,7 @@ pub(crate) use cluster::new_unlock_key;
 pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX};
 pub use cluster_backup::{BackupReport, on_hold};
 pub use container::{ContainerChange, ContainerUpdate};
+pub use data_secrets::removed_secret_names;
 pub use floating::AddressChange;
 pub use hook::HookRun;
 pub use lifecycle::ServiceChange;
@@ -89,7 +91,7 @@ pub use trust::{MAX_APPROVED_IMAGES, TrustChange};
 pub use user::UserChange;
 pub use user_namespaces::pending_user_namespaces;
 pub use volume_operation::{OperationProgress, OperationRequest, RestoredVolume};
-pub use volume_record::VolumeChange;
+pub use volume_record::{StoredBackup, VolumeChange};
 
 /// Maximum number of changes in one transaction. A larger one would delay all other requests.
 pub const MAX_CHANGES: usize = 10_000;
@@ -404,6 +406,7 @@ pub fn plan(
     automation::wake_for_sidecars(&mut tx);
     lifecycle::finish_scaling(&mut tx);
     ended_backups::record(&mut tx);
+    data_secrets::record(&mut tx);
     let version = tx.version;
     let after = tx.view.clone();
     let changes = tx.finish();
@@ -445,7 +448,7 @@ pub fn plan(
         findings.extend(transition.findings().into_iter().chain(over_quota));
         gate.check(findings)?;
     } else if let Response::Scaled { findings, .. } = &mut response {
-        findings.extend(over_quota);
+        findings.extend(transition.findings_of_scaling().into_iter().chain(over_quota));
     }
     Ok((changes, response))
 }

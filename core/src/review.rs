@@ -14,7 +14,9 @@ pub mod proxies;
 pub(crate) mod quotas;
 mod renames;
 mod routes;
+pub mod secrets;
 pub(crate) mod specs;
+mod writers;
 
 pub use finding::{Finding, FindingCode, Gate, Level};
 
@@ -42,12 +44,18 @@ impl<'a> Transition<'a> {
             mounts::findings,
             backups::findings,
             routes::findings,
-            renames::findings,
+            writers::findings,
+            secrets::findings,
             automation::findings,
             proxies::findings,
             limits::findings,
         ];
         checks.into_iter().flat_map(|check| check(self)).collect()
+    }
+
+    /// Returns the findings of a request that changes only the numbers of replicas.
+    pub(crate) fn findings_of_scaling(&self) -> Vec<Finding> {
+        writers::findings(self)
     }
 
     /// Returns the new state of the services that the request creates or changes.

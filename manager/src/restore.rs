@@ -211,6 +211,21 @@ impl OpenedBackup {
         images.map(|image| (image, image.path(&self.dir)))
     }
 
+    /// Creates the projects' files that this machine lacks. Returns a warning for each that cannot be created.
+    pub async fn restore_project_files(&self) -> Vec<String> {
+        let saved = self.manifest.project_files.clone();
+        let dir = self.dir.clone();
+        let restore = move || {
+            let failures = saved
+                .iter()
+                .filter_map(|saved| Some((saved.path.display(), saved.restore(&dir).err()?)));
+            failures
+                .map(|(path, error)| format!("cannot restore the project's {path}: {error}"))
+                .collect()
+        };
+        blocking(restore).await
+    }
+
     /// Returns the warnings from making, selecting and reading the backup.
     pub fn warnings(&self) -> &[String] {
         &self.manifest.warnings

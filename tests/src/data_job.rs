@@ -56,6 +56,11 @@ impl DataJob {
             }
             if let Some(warning) = event["Warning"].as_str() {
                 self.warnings.push(warning.to_owned());
+            } else if event == "Captured" && name != "Captured" {
+                // After `quiesce`, the job already has this answer, and may have exited.
+                drop(self.send(&json!("Commit")));
+            } else if event.get("NeedsRoom").is_some() && name != "NeedsRoom" {
+                self.send(&json!("Proceed"))?;
             } else if event.get("Progress").is_none() {
                 ensure!(
                     event == name || event.get(name).is_some(),

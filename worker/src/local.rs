@@ -30,6 +30,7 @@ mod removal;
 mod stats;
 mod stopping;
 mod target;
+mod trash;
 pub(crate) mod usage;
 mod view;
 mod volumes;
@@ -37,7 +38,7 @@ mod volumes;
 pub(crate) use data::DataJobs;
 pub(crate) use images::read_blob;
 pub use view::{NodeFacts, WorkerView};
-pub(crate) use volumes::is_anonymous;
+pub(crate) use volumes::{is_anonymous, is_of_container};
 
 use crate::local::events::{EventStream, NodeEvents};
 use crate::session::streams::direct;
@@ -413,6 +414,22 @@ impl Local for LocalService {
         request: Request<v1::VolumeRemoveRequest>,
     ) -> RpcResult<v1::VolumeRemoveResponse> {
         self.remove_volume(&request.into_inner()).await.map(Response::new)
+    }
+
+    async fn trash_list(
+        &self,
+        _request: Request<v1::TrashListRequest>,
+    ) -> Result<Response<v1::TrashListResponse>, Status> {
+        Ok(Response::new(self.list_trash().await))
+    }
+
+    async fn trash_restore(
+        &self,
+        request: Request<v1::TrashRestoreRequest>,
+    ) -> Result<Response<v1::TrashRestoreResponse>, Status> {
+        self.restore_from_trash(&request.get_ref().id)
+            .await
+            .map(Response::new)
     }
 
     async fn volume_keep(

@@ -6,6 +6,7 @@ pub mod disk;
 pub mod docker_socket;
 pub mod health;
 pub(crate) mod hooks;
+mod masking;
 pub mod name;
 pub(crate) mod network_probe;
 pub mod node_runtime;

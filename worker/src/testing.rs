@@ -39,6 +39,8 @@ pub(crate) fn assigned(number: u32) -> AssignedTask {
             state: TaskState::Assigned,
         },
         service_lifecycle: Default::default(),
+        keeps_anonymous_volumes: false,
+        payloads: Vec::new(),
     }
 }
 

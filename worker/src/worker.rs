@@ -178,7 +178,8 @@ impl Worker {
         let board = open_board(&config)?;
         let clients = Arc::new(AttachedClients::default());
         let pauses = paused(&runtime, &found);
-        let (disk_problem, maintenance) = storage.maintain(&runtime, &board, &stored, config.images);
+        let (disk_problem, maintenance) =
+            storage.maintain(&runtime, &board, &stored, config.images, &description);
         let disk_state = (disk_problem.clone(), maintenance);
         let (ports, describing) = describe_changes(&runtime, &network, disk_state, &description);
         let (link, linked) = watch::channel(Connectivity::Lost);
@@ -428,14 +429,12 @@ fn describe_changes(
     } = description.borrow().clone();
     let (host, host_state) = watch::channel(HostState { problems, devices });
     let watching = watch_host(runtime.clone(), disk_problem, host);
-    let watching_volumes = volumes::watch_volumes(runtime.clone(), description.clone());
     let watching_plugins = volumes::watch_plugins(runtime.clone(), description.clone());
     let updating = update_description(network.status(), host_state, description.clone(), ports);
     let describing = tokio::spawn(async move {
         tokio::select! {
             () = updating => {}
             () = watching => {}
-            () = watching_volumes => {}
             () = watching_plugins => {}
             () = maintenance => {}
         }
@@ -445,7 +444,7 @@ fn describe_changes(
 
 async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescription, WorkerError> {
     let facts = runtime.facts();
-    let on_disk = volumes::on_disk(runtime).await?;
+    let on_disk = volumes::on_disk(runtime, None).await?;
     Ok(NodeDescription {
         hostname: config.hostname.clone(),
         platform: Platform {
@@ -464,6 +463,8 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         routes: Vec::new(),
         problems: crate::network::host_problems(runtime).await,
         volumes: on_disk.volumes,
+        unlisted_volumes: on_disk.unlisted,
+        remote_volumes: on_disk.remote,
         data: on_disk.data,
         released_data: on_disk.released,
         conditions: [].into(),

@@ -4,6 +4,7 @@
 //! survive a daemon restart.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -41,6 +42,47 @@ impl Runtime {
             }
         }
         Ok(users)
+    }
+
+    /// Returns the names of the volumes that a container mounts. There are none once it has been removed.
+    pub fn volumes_of(&self, id: &ContainerId) -> BTreeSet<String> {
+        volume_names(&self.inner.run_dir(id))
+    }
+
+    /// Renames a local volume, also in the specs of the containers that mount it. Calling it again completes an
+    /// interrupted call.
+    ///
+    /// # Errors
+    /// Fails if both names exist, or on a disk error.
+    pub async fn rename_volume(&self, name: &str, new: &str) -> io::Result<()> {
+        if self.inner.volumes.directory(name).exists() {
+            self.inner
+                .volumes
+                .rename(name, new)
+                .await
+                .map_err(io::Error::other)?;
+        }
+        for id in self.inner.container_ids().map_err(io::Error::other)? {
+            let path = self.inner.run_dir(&id).join(layout::SPEC);
+            let Ok(mut spec) = bundle::read_json::<ContainerSpec>(&path) else {
+                continue;
+            };
+            let mut mounts = Vec::from_iter(spec.mounts.iter_mut());
+            mounts.retain(|mount| mount.kind == MountKind::Volume && mount.source == name);
+            if mounts.is_empty() {
+                continue;
+            }
+            mounts
+                .into_iter()
+                .for_each(|mount| new.clone_into(&mut mount.source));
+            let temporary = path.with_extension("new");
+            match bundle::write_json(&temporary, &spec).and_then(|()| std::fs::rename(&temporary, &path)) {
+                // The container has been removed meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => result?,
+            }
+        }
+        Ok(())
     }
 }
 

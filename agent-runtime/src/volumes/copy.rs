@@ -29,7 +29,7 @@ use super::crash_point::step;
 use super::{Shared, VolumeError, Volumes};
 
 /// Maximum directory depth. Deeper trees are rejected.
-const MAX_DEPTH: usize = 200;
+pub(super) const MAX_DEPTH: usize = 200;
 
 /// The kernel's size limit for an xattr value or name list.
 const MAX_XATTR_BYTES: usize = 65536;

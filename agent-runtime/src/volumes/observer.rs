@@ -11,6 +11,8 @@ pub enum VolumeChange {
     Created,
     /// The volume was removed.
     Removed,
+    /// The volume was in the trash, and has been deleted before its time.
+    Evicted,
 }
 
 impl Volumes {

@@ -6,6 +6,7 @@
 //! start.
 
 mod archive;
+mod carry;
 mod folder;
 mod swap;
 #[cfg(test)]
@@ -63,6 +64,9 @@ pub struct Destination {
     pub spec: VolumeSpec,
     /// The only path to replace, relative to the data.
     pub part: Option<PathBuf>,
+    /// The patterns of the present files that stay, for the caller of [`Volumes::carry_over`].
+    #[serde(default)]
+    pub kept: Vec<String>,
     /// Whether the place may have files.
     pub replaces: bool,
     /// Whether it is a compose project's folder.

@@ -44,11 +44,11 @@ pub enum JobError {
 }
 
 impl DataProgram {
-    /// Runs a job that needs no command.
+    /// Runs a job on files that nothing else changes.
     pub async fn run(&self, job: &Job) -> Result<Outcome, JobError> {
         let mut process = self.start(job).await?;
         loop {
-            if let Event::Done(outcome) = process.next().await? {
+            if let Some(outcome) = process.advance().await? {
                 return Ok(outcome);
             }
         }
@@ -92,6 +92,17 @@ impl DataProcess {
                 event => return Ok(event),
             }
         }
+    }
+
+    /// Awaits the next event of a job on files that nothing else changes, and answers it. Returns the outcome after the last one.
+    pub async fn advance(&mut self) -> Result<Option<Outcome>, JobError> {
+        match self.next().await? {
+            Event::Done(outcome) => return Ok(Some(outcome)),
+            Event::Captured => self.send(Command::Commit).await?,
+            Event::NeedsRoom { .. } => self.send(Command::Proceed).await?,
+            _ => {}
+        }
+        Ok(None)
     }
 
     /// Returns the damage that did not fail the job. The list is complete after [`Event::Done`].

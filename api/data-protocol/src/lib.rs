@@ -78,8 +78,7 @@ pub struct BackupJob {
     pub sources: Vec<BackupSource>,
     /// An empty directory for copies of the files that change during the backup. The caller removes it.
     pub scratch: PathBuf,
-    /// Whether to obtain the state at one instant, with [`Event::Ready`] and [`Event::Captured`]. Otherwise the
-    /// files are read once.
+    /// Whether to obtain the state at one instant, with [`Event::Ready`]. Otherwise the files are read once.
     pub consistent: bool,
     pub host: String,
 }
@@ -106,9 +105,11 @@ pub struct BackupSource {
 pub enum Command {
     /// The answer to [`Event::Ready`]: nothing writes to the directories any more.
     Quiesced,
-    /// The answer to [`Event::Captured`]: the caller has verified that nothing did write. A consistent backup
+    /// The answer to [`Event::Captured`]: the caller has verified that the files are fit to restore. A backup
     /// saves its snapshots only after this.
     Commit,
+    /// The answer to [`Event::NeedsRoom`]: the caller has freed what it can.
+    Proceed,
 }
 
 /// A message from a running job. The last one is `Done` or `Failed`.
@@ -123,8 +124,13 @@ pub enum Event {
     Ready {
         remaining: u64,
     },
-    /// A backup no longer reads the directories, so writes may continue.
+    /// A backup no longer reads the directories, so writes may continue. It waits for [`Command::Commit`].
     Captured,
+    /// A copy needs this many free bytes on the disk of `dir`, which has fewer. The job waits for [`Command::Proceed`].
+    NeedsRoom {
+        dir: PathBuf,
+        bytes: u64,
+    },
     /// A problem that does not fail the job, as a complete message for a user.
     Warning(String),
     Done(Outcome),

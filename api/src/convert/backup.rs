@@ -11,7 +11,7 @@ use shoal_core::model::{
 
 same_variants!(Consistency, v1::Consistency, Pause, Stop, Live);
 same_variants!(Chunking, v1::Chunking, Fixed, Content);
-same_variants!(StaleReason, v1::StaleReason, Moved, Diverged);
+same_variants!(StaleReason, v1::StaleReason, Moved, Diverged, Replaced);
 same_variants!(
     OperationKind,
     v1::OperationKind,
@@ -239,4 +239,5 @@ wire_struct!(OperationVolume <=> v1::OperationVolume {
     data,
     path,
     supersedes,
+    deleted,
 });

@@ -67,6 +67,7 @@ wire_struct!(ClusterSpec <=> v1::ClusterSpec {
     dashboard_host with OmitDefault,
     default_pids_limit,
     operator_userns,
+    trash_period <=> trash_period_ns,
 } with InLabels for is_implicit);
 
 wire_tuple!(v1::ExternalCas { list } <=> Vec<ExternalCa>);

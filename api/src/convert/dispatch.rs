@@ -28,6 +28,7 @@ wire_struct!(TaskAssignment <=> v1::TaskAssignment {
     data,
     awaits_report,
     writer_limits with OmitDefault,
+    keeps_anonymous_volumes,
 } with InLabels for service_lifecycle);
 
 wire_struct!(WriterLimits <=> v1::WriterLimits {

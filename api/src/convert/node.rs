@@ -3,9 +3,9 @@
 use super::codecs::{EmptyIsNone, OrDefault, UnknownIsNone};
 use crate::v1;
 use shoal_core::model::{
-    Availability, DataRecord, HostPath, ManagerStatus, Node, NodeCondition, NodeDescription, NodeEncryption,
-    NodeProblem, NodeProblemKind, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Resources, Role,
-    UserNamespaceSupport,
+    Availability, DataRecord, DeletedVolume, HostPath, ManagerStatus, Node, NodeCondition, NodeDescription,
+    NodeEncryption, NodeProblem, NodeProblemKind, NodeSpec, NodeState, NodeStatus, PathFault, Platform,
+    Resources, Role, UserNamespaceSupport, VolumeOwner,
 };
 use std::net::IpAddr;
 
@@ -61,6 +61,8 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
     conditions,
     filling_service,
     user_namespaces,
+    unlisted_volumes,
+    remote_volumes,
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,
@@ -75,6 +77,26 @@ wire_struct!(DataRecord <=> v1::DataRecord {
     missing,
     filled,
     writers,
+    owner,
+    database,
+});
+
+wire_struct!(VolumeOwner <=> v1::VolumeOwner {
+    service,
+    is_outlasted,
+});
+
+wire_struct!(DeletedVolume <=> v1::DeletedVolume {
+    id,
+    name,
+    deleted_at,
+    size,
+    is_anonymous,
+    stack,
+    replica_volume,
+    data,
+    writers,
+    payloads,
 });
 
 wire_tuple!(v1::NodePath { address, fault } <=> (IpAddr, PathFault));

@@ -5,7 +5,7 @@
 use super::{Malformed, Wire, codecs::OrDefault, decode};
 use crate::v1;
 use shoal_core::model::{
-    Payload, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion, StackPayload,
+    KeptSecret, Payload, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion, StackPayload,
 };
 
 same_variants!(PayloadKind, v1::PayloadKind, Secret, Config);
@@ -35,6 +35,13 @@ wire_struct!(PayloadVersion <=> v1::PayloadVersion {
     meta with OrDefault,
     content,
     template,
+    kept,
+});
+
+wire_struct!(KeptSecret <=> v1::KeptSecret {
+    spec,
+    data,
+    idle_since,
 });
 
 wire_struct!(PayloadUse <=> v1::PayloadUse {

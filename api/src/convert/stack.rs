@@ -40,6 +40,7 @@ wire_struct!(StackSpec <=> v1::StackSpec {
     secrets,
     configs,
     backups with OmitDefault,
+    external_volumes,
 });
 
 wire_message!(StackNetwork <=> v1::StackNetwork);

@@ -108,6 +108,7 @@ wire_struct!(TaskStatus <=> v1::TaskStatus {
     started,
     reason with UnknownIsNone,
     oom_kills,
+    has_anonymous_volumes,
 });
 
 wire_struct!(Wait <=> v1::Wait {

@@ -11,6 +11,7 @@ use super::{
     request_id,
     run::wait::{unless_port_taken, until_ready, until_started},
     session::{self, SessionEnd, SessionOptions},
+    volume::users::{keep_anonymous_volumes, remove_anonymous_volumes},
 };
 use crate::{
     complete::{Names, names},
@@ -106,7 +107,7 @@ pub(crate) struct RmArgs {
     /// Force the removal of a running container (uses SIGKILL)
     #[arg(short, long)]
     force: bool,
-    /// Remove anonymous volumes (always done; accepted for compatibility)
+    /// Also remove the anonymous volumes of the container
     #[arg(short, long)]
     volumes: bool,
     #[command(flatten)]
@@ -255,14 +256,33 @@ pub(crate) async fn rm(client: &Client, args: RmArgs) -> Result<()> {
     let connection = client.connect().await?;
     let mut failures = Failures::default();
     for name in &args.containers {
+        let reference = args.of.container(name);
+        // If the lookup fails, the removal reports why.
+        let found = get_container(&connection, reference.clone()).await.ok();
+        let holder = match &found {
+            Some((container, _)) if !reference.node.is_empty() || connection.is_manager().await => {
+                connection.clone().for_node(&container.node)?
+            }
+            Some(_) | None => connection.clone(),
+        };
+        if !args.volumes
+            && let Some((container, _)) = &found
+            && let Err(error) = keep_anonymous_volumes(&holder, &container.id).await
+        {
+            note(&format!(
+                "shoal: warning: the anonymous volumes of {name} go to the trash, because they cannot be kept: {error:#}"
+            ));
+        }
         let request = v1::RemoveContainerRequest {
-            container: Some(args.of.container(name)),
+            container: Some(reference),
             request_id: request_id(),
             force: args.force,
         };
         match connection.containers().remove_container(request).await {
             Ok(removed) => {
-                super::volume::users::remove_anonymous_volumes(&connection, &removed.into_inner().id).await;
+                if args.volumes {
+                    remove_anonymous_volumes(&holder, &removed.into_inner().id).await;
+                }
                 print(&format!("{name}\n"))?;
             }
             Err(status) if args.force && status.code() == tonic::Code::NotFound => {

@@ -1,6 +1,6 @@
 //! `shoal login`: verifies credentials with a registry and stores them where Docker's client does.
 //!
-//! The daemon contacts the registry, since it is the one that pulls. It does not store the credentials.
+//! The daemon contacts the registry, since it is the one that pulls. The cluster stores the credentials only with `--share`.
 
 use super::Client;
 use crate::{
@@ -29,6 +29,9 @@ pub(crate) struct LoginArgs {
     /// Read the password from standard input
     #[arg(long)]
     password_stdin: bool,
+    /// Also store the login in the cluster, for the images of all stacks
+    #[arg(long)]
+    share: bool,
     /// Registry host and port (default: Docker Hub)
     #[arg(default_value = "", hide_default_value = true)]
     server: String,
@@ -48,7 +51,14 @@ pub(crate) async fn run(client: &Client, args: LoginArgs) -> Result<()> {
     let mut config = DockerConfig::open()?;
     let request = registry_login::to_message(registry, &login)?;
     let connection = client.connect().await?;
-    connection.local().check_login(request).await.map_err(rpc_error)?;
+    connection
+        .local()
+        .check_login(request.clone())
+        .await
+        .map_err(rpc_error)?;
+    if args.share {
+        registry_login::store(&connection, request, None).await?;
+    }
     if let CredentialStore::File(path) = config.store(registry, &login)? {
         note(&format!(
             "The password is stored unencrypted in {}. A credential helper avoids that: see \"credsStore\" in Docker's documentation.",

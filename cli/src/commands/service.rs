@@ -155,3 +155,9 @@ pub(crate) fn print_warnings(warnings: &[String]) {
         crate::output::note_line(&format!("shoal: warning: {warning}"));
     }
 }
+
+pub(crate) fn print_notes(notes: &[String]) {
+    for note in notes {
+        crate::output::note_line(&format!("shoal: {note}"));
+    }
+}

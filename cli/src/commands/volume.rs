@@ -15,6 +15,7 @@ mod missing;
 pub(crate) mod operations;
 mod prune;
 mod rm;
+pub(crate) mod trash;
 mod update;
 pub(crate) mod users;
 
@@ -45,10 +46,12 @@ pub(crate) enum VolumeCommand {
     Ls(ls::LsArgs),
     /// Display detailed information on one or more volumes
     Inspect(inspect::InspectArgs),
-    /// Remove one or more volumes that no container uses
+    /// Move one or more volumes that no container uses to the trash
     #[command(visible_alias = "remove")]
     Rm(rm::RmArgs),
-    /// Remove unused volumes
+    /// Bring deleted volumes back from the trash, in place of those that have their names now
+    Undelete(trash::UndeleteArgs),
+    /// Move unused volumes to the trash
     Prune(prune::PruneArgs),
     /// Write a volume or data folder as a tar archive; --node chooses among the nodes that have it
     Export(export::ExportArgs),
@@ -81,6 +84,7 @@ pub(crate) async fn run(client: &Client, volumes: VolumeArgs) -> Result<()> {
         VolumeCommand::Ls(args) => ls::run(client, args).await,
         VolumeCommand::Inspect(args) => inspect::run(client, args).await,
         VolumeCommand::Rm(args) => rm::run(client, args).await,
+        VolumeCommand::Undelete(args) => trash::undelete(cluster, node, args).await,
         VolumeCommand::Prune(args) => prune::run(client, args).await,
         VolumeCommand::Export(args) => export::run(cluster, node, args).await,
         VolumeCommand::Import(args) => import::run(cluster, node, args).await,

@@ -117,6 +117,7 @@ impl World {
                 wall: WallTime(0),
                 reason: None,
                 oom_kills: 0,
+                has_anonymous_volumes: false,
             },
             not_before: None,
             network_container: None,

@@ -307,6 +307,12 @@ pub(crate) fn operation_result(operation: &VolumeOperation, host: &str, now: Wal
                     backup.host
                 )
             }
+            (OperationKind::Restore, None) if volume.deleted.is_some() => match volume.source {
+                Some(_) => format!(
+                    "undeleted on {host}; the volume that had its name is in the trash, if it had files"
+                ),
+                None => format!("undeleted on {host}"),
+            },
             (OperationKind::Restore, None) => format!("has no backup, and starts empty on {host}"),
             (OperationKind::Move, _) => format!("moved to {host}"),
             _ => return None,

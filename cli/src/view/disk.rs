@@ -64,8 +64,16 @@ pub(crate) fn summary(usage: &DiskUsageResponse) -> Listing {
                 .sum(),
         },
     ];
+    let deleted_bytes = usage.deleted_volumes.iter().map(|volume| volume.size).sum();
+    let trash = (!usage.deleted_volumes.is_empty()).then_some(SummaryRow {
+        name: "Deleted Volumes",
+        total: usage.deleted_volumes.len(),
+        active: 0,
+        bytes: deleted_bytes,
+        reclaimable: deleted_bytes,
+    });
     let mut listing = Listing::new(SUMMARY);
-    for kind in kinds {
+    for kind in kinds.into_iter().chain(trash) {
         let share = u128::from(kind.reclaimable) * 100;
         let reclaimable = match share.checked_div(u128::from(kind.bytes)) {
             Some(percent) => format!("{} ({percent}%)", human_size(kind.reclaimable)),
@@ -107,6 +115,12 @@ const CONTAINERS: &[Column] = &[
 const VOLUMES: &[Column] = &[
     Column::new("Name", "VOLUME NAME"),
     Column::new("Links", "LINKS"),
+    Column::new("Size", "SIZE"),
+];
+
+const DELETED_VOLUMES: &[Column] = &[
+    Column::new("ID", "ID"),
+    Column::new("Name", "VOLUME NAME"),
     Column::new("Size", "SIZE"),
 ];
 
@@ -156,12 +170,24 @@ pub(crate) fn details(usage: &DiskUsageResponse, now: WallTime) -> Result<String
         ]);
     }
     let table = |listing: &Listing| listing.render(&ListArgs::default());
-    Ok(format!(
+    let mut text = format!(
         "Images space usage:\n\n{}\nContainers space usage:\n\n{}\nLocal Volumes space usage:\n\n{}",
         table(&images)?,
         table(&containers)?,
         table(&volumes)?
-    ))
+    );
+    if !usage.deleted_volumes.is_empty() {
+        let mut deleted = Listing::new(DELETED_VOLUMES);
+        for volume in &usage.deleted_volumes {
+            deleted.push(vec![
+                volume.id.as_str().into(),
+                volume.name.as_str().into(),
+                human_size(volume.size).into(),
+            ]);
+        }
+        text += &format!("\nDeleted Volumes space usage:\n\n{}", table(&deleted)?);
+    }
+    Ok(text)
 }
 
 #[cfg(test)]
@@ -205,6 +231,7 @@ mod tests {
                 }),
                 bytes: 36,
             }],
+            deleted_volumes: Default::default(),
         };
         let list = ListArgs {
             format: Some(

@@ -420,6 +420,11 @@ fn read_stack(
     let mut stack = StackSpec {
         name: name.clone(),
         services: read_services(reader, &services, &mut scope)?,
+        external_volumes: volumes
+            .values()
+            .filter(|volume| volume.is_external)
+            .map(|volume| volume.name.clone())
+            .collect(),
         ..StackSpec::default()
     };
     let watched = services

@@ -70,10 +70,6 @@ pub(crate) fn volumes(
                      external",
                 );
             }
-            reader.note(
-                &inner,
-                "external: as in Swarm, an empty volume is created on a node that does not have it",
-            );
         }
         if volume.name.is_empty() {
             volume.name = if volume.is_external {

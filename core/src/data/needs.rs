@@ -7,7 +7,7 @@ use crate::{
     data::volumes::{self, identity},
     model::{
         Availability, MountSource, Node, NodeId, NodeState, Revision, Role, Service, ServiceId, Slot,
-        TaskSpec, constraint, container_id, is_anonymous_volume_of, kept_files, templates,
+        TaskSpec, VolumeSlot, constraint, container_id, is_anonymous_volume_of, kept_files, templates,
     },
     plan::reaper,
     store::StoreView,
@@ -285,8 +285,17 @@ impl NeededSpec<'_> {
                     .cloned(),
             );
         }
-        if self.origin == Origin::Service && self.task.container.keeps_files() {
-            let is_kept = |volume: &&String| kept_files::service_of_volume(volume).as_ref() == Some(&id);
+        if self.origin == Origin::Service {
+            let is_own = |volume: &str| {
+                let owner = view
+                    .node(node)
+                    .and_then(|node| identity::record(node, volume)?.owner.as_ref());
+                VolumeSlot::of_volume(volume).is_some_and(|replica| replica.service == self.service_name)
+                    && owner.is_none_or(|owner| owner.service == id)
+            };
+            let is_kept = |volume: &&String| {
+                is_own(volume) || kept_files::service_of_volume(volume).as_ref() == Some(&id)
+            };
             found.extend(present.iter().filter(is_kept).cloned());
         }
         found

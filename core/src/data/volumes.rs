@@ -1,14 +1,16 @@
 //! Finds the node that has a replica's data, since a task elsewhere would start with an empty volume or
 //! directory.
 //!
-//! "Data" here is a named volume, or a bind-mounted directory that its node reports as holding data. A
-//! directory is named by its path. Every node reports the data that it has, and a service records the node of
+//! "Data" here is a named volume, the written anonymous volume of a service's only replica, or a bind-mounted directory that
+//! its node reports as holding data. A directory is named by its path. Every node reports the data that it has, and a service records the node of
 //! each replica (`Service::volume_nodes`). `placement` combines these records with the reasons to wait.
 
+pub mod anonymous;
 pub mod backups;
 pub mod chores;
 pub(crate) mod coverage;
 pub(crate) mod creation;
+pub mod databases;
 pub mod history;
 pub mod holds;
 pub mod identity;
@@ -16,7 +18,9 @@ pub(crate) mod owners;
 pub(crate) mod placement;
 pub mod policy;
 mod presence;
+pub mod remote;
 pub mod replacement;
+pub(crate) mod replicas;
 mod sharing;
 mod unclaimed;
 pub mod usage;
@@ -31,7 +35,7 @@ use crate::{
         ContainerSpec, DataName, HostPath, MountSource, Node, NodeId, NodeState, PROJECT_FOLDER_LABEL,
         Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, constraint, templates,
     },
-    plan::{draft::Draft, orchestrator::tasks::slot_tasks},
+    plan::draft::Draft,
     store::StoreView,
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -70,9 +74,12 @@ pub fn noun(name: &str) -> &'static str {
     DataName::parse(name).noun()
 }
 
-/// Returns whether the spec mounts a local volume or a bind directory that can tie its tasks to a node.
-pub(crate) fn has_data(view: &StoreView, spec: &ContainerSpec) -> bool {
+/// Returns whether the service's tasks with this spec mount a local volume or a bind directory that can tie them to a node.
+pub(crate) fn has_data(view: &StoreView, service: &ServiceId, spec: &ContainerSpec) -> bool {
+    let is_tied =
+        |service: &Arc<Service>| !anonymous::tying(view, (service, &Slot::Replica(1)), None, spec).is_empty();
     raw_names(spec).any(|name| name.contains("{{") || DataName::parse(name).ties_to_node(view))
+        || view.service(service).is_some_and(is_tied)
 }
 
 /// Returns the names of a container's local volumes and bind sources, with templates unexpanded.
@@ -108,9 +115,11 @@ pub(crate) fn names(
     node: Option<&NodeId>,
     spec: &TaskSpec,
 ) -> BTreeSet<String> {
-    raw_names(&spec.container)
-        .filter_map(|name| templates::volume_name(view, (service, slot), node, name))
-        .collect()
+    let named = raw_names(&spec.container)
+        .filter_map(|name| templates::volume_name(view, (service, slot), node, name));
+    let service = view.service(service).into_iter();
+    let tying = service.flat_map(|service| anonymous::tying(view, (service, slot), node, &spec.container));
+    named.chain(tying).collect()
 }
 
 /// Returns the names of the volumes that stand in for directories of the compose project.
@@ -126,21 +135,22 @@ pub(crate) fn project_volumes(spec: &ContainerSpec) -> impl Iterator<Item = &Str
     })
 }
 
-/// Records the node of the replica's newest task, if that node has any of the task's data.
+/// Records the node of the replica's newest task, if that node has any of the task's data or anonymous volumes.
 pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     let Slot::Replica(number) = *slot else {
         return;
     };
     let view = draft.view();
-    let has_names = raw_names(&service.spec.task.container).next().is_some();
-    if !has_names || number > MAX_TRACKED_REPLICAS {
+    if number > MAX_TRACKED_REPLICAS {
         return;
     }
-    let tasks = slot_tasks(view, service, slot);
-    let Some(newest) = tasks.iter().rev().find(|task| !task.is_unassigned()) else {
+    let assigned = view
+        .tasks_of_slot(&service.id, slot)
+        .filter(|task| !task.is_unassigned());
+    let Some(newest) = assigned.max_by_key(|task| task.sequence) else {
         return;
     };
-    let Some(found) = data_on_node(view, newest) else {
+    let Some(found) = data_on_node(view, service, newest) else {
         return;
     };
     // The caller's copy of the service may be stale.
@@ -153,12 +163,25 @@ pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &S
 }
 
 /// Returns the task's data that exists on its node.
-fn data_on_node(view: &StoreView, task: &Task) -> Option<VolumeNode> {
-    let revision = view.revision(&task.revision_key())?;
+fn data_on_node(view: &StoreView, service: &Service, task: &Task) -> Option<VolumeNode> {
     let node = view.node(task.node.as_ref()?)?;
-    let mut volumes = names(view, (&task.service, &task.slot), Some(&node.id), &revision.task);
+    let has_anonymous = task.status.has_anonymous_volumes;
+    if !has_anonymous
+        && node.description.as_ref()?.volumes.is_empty()
+        && raw_names(&service.spec.task.container).next().is_none()
+    {
+        return None;
+    }
+    let spec = &view.revision(&task.revision_key())?.task;
+    let mut volumes = names(view, (&task.service, &task.slot), Some(&node.id), spec);
+    volumes.extend(anonymous::written(
+        view,
+        (service, &task.slot),
+        Some(&node.id),
+        &spec.container,
+    ));
     volumes.retain(|name| may_have(view, node, name));
-    (!volumes.is_empty()).then(|| VolumeNode {
+    (has_anonymous || !volumes.is_empty()).then(|| VolumeNode {
         node: node.id.clone(),
         volumes,
     })
@@ -166,8 +189,8 @@ fn data_on_node(view: &StoreView, task: &Task) -> Option<VolumeNode> {
 
 /// Returns the nodes to which the task's data restricts it, or none if any node will do.
 ///
-/// In order of precedence: the replica's own data, a project directory, data shared with other services of
-/// the stack, and data with a matching name that no other replica uses, as after `stack rm`: first
+/// In order of precedence: the replica's own data, a project directory, a volume shared with the other replicas, data shared
+/// with other services of the stack, and data with a matching name that no other replica uses, as after `stack rm`: first
 /// the replica's, then that of its sharers.
 pub(crate) fn locations(view: &StoreView, task: &Task) -> Vec<DataLocation> {
     let (Some(service), Some(revision)) = (view.service(&task.service), view.revision(&task.revision_key()))
@@ -186,18 +209,20 @@ pub(crate) fn locations_of_slot(
 ) -> Vec<DataLocation> {
     let location =
         existing_location(view, service, slot, spec).or_else(|| sharing::location(view, service, slot, spec));
-    let found = location.map_or_else(
+    let mut found = location.map_or_else(
         || unclaimed::locations(view, service, slot, spec),
         |location| vec![location],
     );
     if found.is_empty() {
-        sharing::unclaimed_locations(view, service, slot, spec)
-    } else {
-        found
+        found = sharing::unclaimed_locations(view, service, slot, spec);
     }
+    if found.is_empty() {
+        found = remote::locations(view, service, slot, spec);
+    }
+    found
 }
 
-/// Returns the location of the replica's own data or of one of its project directories.
+/// Returns the location of the replica's own data, of one of its project directories, or of the volume that all replicas share.
 fn existing_location(
     view: &StoreView,
     service: &Service,
@@ -209,6 +234,7 @@ fn existing_location(
     mirrored
         .or_else(|| recorded_location(view, service, slot, spec))
         .or_else(|| project_dir_location(view, spec))
+        .or_else(|| replicas::location(view, service, slot, spec))
 }
 
 /// Returns the replica's recorded location, unless the node or the data has been removed.
@@ -290,7 +316,7 @@ pub fn reports(node: &Node, name: &str) -> bool {
     DataName::parse(name).reported_by(node) == Presence::Current
 }
 
-/// Like `has`, but also true if the node's list of volumes is cut off before the name.
+/// Like `has`, but also true if the node has too many volumes to list this one.
 fn may_have(view: &StoreView, node: &Node, name: &str) -> bool {
     matches!(
         DataName::parse(name).presence(view, node),

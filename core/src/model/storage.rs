@@ -2,5 +2,7 @@
 
 pub mod backup;
 pub mod data;
+pub(super) mod deleted;
 pub(super) mod mirror;
+pub(super) mod replica_volume;
 pub mod volume;

@@ -155,7 +155,7 @@ fn is_stateless(view: &StoreView, task: &Task) -> bool {
     let mut writable = container.mounts.iter().filter(|mount| !mount.read_only);
     view.service(&task.service)
         .is_none_or(|it| drain::is_movable(it) && it.endpoint.reserved.is_empty())
-        && !volumes::has_data(view, container)
+        && !volumes::has_data(view, &task.service, container)
         && !writable.any(|mount| {
             matches!(
                 mount.source,
@@ -169,7 +169,7 @@ fn has_tied_data(view: &StoreView, service: &Service) -> bool {
     let mut near = view
         .services_with_affinity_to(name)
         .filter(|it| it.spec.automation.affinity.near.contains(name));
-    near.any(|it| volumes::has_data(view, &it.spec.task.container))
+    near.any(|it| volumes::has_data(view, &it.id, &it.spec.task.container))
         || !sharing::data_followers(view, service).is_empty()
 }
 

@@ -53,7 +53,9 @@ pub(crate) fn check_movable(view: &StoreView, service: &Service) -> Result<(), R
         "it is not a replicated service"
     } else if container.shares_with().is_some() {
         "its tasks follow the containers whose namespaces they share"
-    } else if volumes::has_data(view, container) {
+    } else if volumes::has_data(view, &service.id, container)
+        || !volumes::anonymous::of_service(view, service).is_empty()
+    {
         "its tasks stay with their data, which `shoal volume move` moves"
     } else {
         return Ok(());

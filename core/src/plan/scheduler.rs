@@ -236,7 +236,7 @@ impl Scheduler {
         let has_rules = |it: &Service| it.spec.automation.affinity.services().next().is_some();
         let names = spec.automation.affinity.services();
         let mut others: Vec<_> = names.filter_map(|name| view.service_by_name(name)).collect();
-        if others.is_empty() && crate::data::volumes::has_data(view, &spec.task.container) {
+        if others.is_empty() && crate::data::volumes::has_data(view, &service.id, &spec.task.container) {
             let sharers = crate::data::volumes::sharers(view, service, &Slot::Replica(1), &spec.task);
             others.extend(
                 sharers

@@ -10,6 +10,7 @@ mod nodes;
 mod quotas;
 mod redaction;
 mod services;
+mod sharing;
 
 pub(super) use credentials::is_expiring;
 pub(super) use data::BackupFault;

@@ -44,6 +44,19 @@ pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> 
             .try_for_each(|name| check_backup(tx.base(), rights, name))?;
         return super::write(tx, request);
     }
+    if let Request::ChangeVolumes(VolumeChange::Start {
+        request: OperationRequest::Undelete { volumes, .. },
+        ..
+    }) = request
+    {
+        let mut volumes = volumes.iter();
+        volumes.try_for_each(|volume| super::volume_operation::check_operator(tx.base(), rights, volume))?;
+        return super::write(tx, request);
+    }
+    if let Request::ChangeVolumes(VolumeChange::UndeleteSecrets { name }) = request {
+        check_backup(tx.base(), rights, name)?;
+        return super::write(tx, request);
+    }
     check_target(tx.base(), rights, request)?;
     let response = super::write(tx, request)?;
     let confinement = Confinement::new(rights, tx.base(), &tx.view);

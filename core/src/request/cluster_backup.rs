@@ -121,6 +121,7 @@ pub(super) fn check_hold(view: &StoreView, request: &Request) -> PlanResult<()> 
             request:
                 OperationRequest::Backup { .. }
                 | OperationRequest::Restore { .. }
+                | OperationRequest::Undelete { .. }
                 | OperationRequest::Move { .. }
                 | OperationRequest::RemoveBackup { .. },
             ..

@@ -185,11 +185,13 @@ impl<'a> Confinement<'a> {
             Object::Task(task) => of_service(&task.service),
             Object::Network(network) => of_stack(network.stack.as_ref()),
             Object::Payload(payload) => check_stack(self.rights, payload_stack(view, payload)),
-            Object::PayloadVersion(version) => check_stack(
-                self.rights,
-                view.payload(&version.key.payload)
-                    .map_or("", |it| payload_stack(view, it)),
-            ),
+            Object::PayloadVersion(version) => {
+                // A version that data depends on outlives its secret.
+                let mut views = [view, self.before].into_iter();
+                let of_payload =
+                    views.find_map(|view| Some(payload_stack(view, view.payload(&version.key.payload)?)));
+                check_stack(self.rights, of_payload.unwrap_or_default())
+            }
             Object::Cluster(_)
             | Object::Node(_)
             | Object::User(_)

@@ -33,6 +33,8 @@ pub enum MirrorChange {
     Size(u64),
     /// Converts it back to a plain volume.
     Unmirror,
+    /// Prepares a deletion that can be undone: the trash keeps only plain volumes.
+    UnmirrorUnused,
     /// Deletes the volume with both copies.
     Delete,
     /// Replaces the standby with this node.
@@ -58,6 +60,12 @@ pub(super) fn change(
     match change {
         MirrorChange::Size(size) => sizing::set(tx, name, *size, &mut probes.clone()).map(drop),
         MirrorChange::Unmirror => update(tx, name, |it| unmirror(view, name, it, probes)),
+        MirrorChange::UnmirrorUnused => update(tx, name, |mirror| {
+            check_unused(view, name)?;
+            unmirror(view, name, mirror, probes).map_err(|reason| {
+                format!("{reason}. The trash needs a plain copy; `shoal volume rm --now` deletes it for good")
+            })
+        }),
         MirrorChange::Delete => update(tx, name, |it| delete(view, name, it)),
         MirrorChange::Standby(node) => relocate(tx, name, Some(node), false, probes),
         MirrorChange::Move(node) => relocate(tx, name, node.as_deref(), true, probes),
@@ -210,13 +218,18 @@ fn unmirror(view: &StoreView, name: &str, mirror: &mut Mirror, probes: &Probes) 
     Ok(())
 }
 
-fn delete(view: &StoreView, name: &str, mirror: &mut Mirror) -> Result<(), String> {
+fn check_unused(view: &StoreView, name: &str) -> Result<(), String> {
     if let Some(user) = view
         .services()
         .find(|it| volumes::raw_names(&it.spec.task.container).any(|it| it == name))
     {
         return Err(format!("it is in use by {}; remove that first", user.spec.name));
     }
+    Ok(())
+}
+
+fn delete(view: &StoreView, name: &str, mirror: &mut Mirror) -> Result<(), String> {
+    check_unused(view, name)?;
     check_idle(view, name, &mirror.primary.node)?;
     mirror.retire();
     Ok(())

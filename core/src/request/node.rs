@@ -79,6 +79,7 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> 
     let id = node.id.clone();
     container::remove_all_on_node(tx, &id);
     super::network::remove_all_on_node(tx, &id);
+    super::volume_record::forget_deleted(tx, &id);
     tx.delete(ObjectKey::Node(id.clone()));
     revoke_node(tx, &id);
     Ok(Response::Node { id })

@@ -54,6 +54,15 @@ pub(super) fn update(
 ) -> PlanResult<Response> {
     let payload = resolve::payload(tx.base(), kind, reference)?;
     check_version(tx, payload.clone(), kind.name(), &payload.spec.name, version)?;
+    replace(tx, payload, update)
+}
+
+/// Changes a payload, and updates the services that use it.
+pub(super) fn replace(
+    tx: &mut Transaction<'_>,
+    payload: &Payload,
+    update: PayloadUpdate<'_>,
+) -> PlanResult<Response> {
     let spec = PayloadSpec {
         labels: update.labels.clone(),
         ..payload.spec.clone()
@@ -65,12 +74,12 @@ pub(super) fn update(
         check_template(&spec, content)?;
     }
     apply_update(tx, payload, &spec, update.content);
-    let key = newest(tx.view.payload(&payload.id).unwrap_or(payload));
+    let key = newest(tx.view.payload(&payload.id).map_or(payload, AsRef::as_ref));
     // Update every service that is not on the newest version. Resending unchanged content thus also updates
     // services that were rolled back to an older version.
     let is_behind = |service: &&Arc<Service>| update.content.is_some() && !service.payloads.contains(&key);
     let mut services = Vec::new();
-    for service in users(tx.base(), payload).iter().filter(is_behind) {
+    for service in users(&tx.view, payload).iter().filter(is_behind) {
         update_service(tx, service, &key)?;
         services.push(service.spec.name.clone());
     }
@@ -282,7 +291,7 @@ fn check_template_references(
     Ok(())
 }
 
-fn newest(payload: &Payload) -> PayloadKey {
+pub(super) fn newest(payload: &Payload) -> PayloadKey {
     PayloadKey {
         payload: payload.id.clone(),
         number: payload.version,
@@ -295,5 +304,6 @@ fn new_version(payload: &Payload, content: &PayloadContent) -> PayloadVersion {
         meta: Meta::default(),
         content: content.clone(),
         template: payload.spec.template,
+        kept: None,
     }
 }

@@ -189,6 +189,7 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
     container.labels = options.labels;
     container.lifecycle = ContainerLifecycle {
         kept_files: None,
+        ephemeral: Default::default(),
         awaits_client: options.awaits_client,
     };
     container

@@ -20,6 +20,7 @@ use super::{
     transaction::{PlanResult, Transaction},
     volumes,
 };
+use crate::store::format;
 use crate::{
     data::volumes::policy,
     model::{
@@ -121,6 +122,9 @@ fn apply(
         options.keep_skipped_objects(&mut stored, &old.spec);
     }
     clear_contents(&mut stored);
+    if tx.version < format::KEPT_DATA {
+        stored.external_volumes.clear();
+    }
     // A forced update is an event. Storing it would make the next deploy of the same file look like a change.
     let services = stored.services.values_mut();
     services.for_each(|service| service.task.force_update = 0);
@@ -187,16 +191,14 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     }
     let in_use = payload::in_use(&tx.view);
     for payload in own_payloads(tx.base(), &stack.id) {
-        // A secret or config is kept if other services use it, if it is generated, or if the file declares it as external.
+        // One that the file declares as external may have been its own in an earlier deploy.
         let external = StackPayload::External(payload.spec.name.clone());
-        if !in_use.contains(&payload.id)
-            && !payload.spec.is_generated()
-            && !stack
-                .spec
-                .payloads(payload.spec.kind)
-                .values()
-                .any(|it| *it == external)
-        {
+        let is_external = stack
+            .spec
+            .payloads(payload.spec.kind)
+            .values()
+            .any(|it| *it == external);
+        if !in_use.contains(&payload.id) && !is_external && payloads::is_reproducible(stack, &payload) {
             payload::delete(tx, &payload);
         } else {
             let mut next = Payload::clone(&payload);

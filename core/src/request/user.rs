@@ -7,6 +7,7 @@ use super::{
     Response, check_version,
     transaction::{PlanResult, Transaction},
 };
+use crate::model::UserRole;
 use crate::{
     model::{Credential, CredentialKind, Meta, User, UserRights, Version, WallTime},
     request::{
@@ -103,7 +104,12 @@ fn unknown_user(name: &str) -> Rejection {
 fn add_credential(tx: &mut Transaction<'_>, name: &str, credential: &Credential) -> PlanResult<()> {
     let mut user = match tx.base().user(name) {
         Some(user) => User::clone(user),
-        None if credential.kind == CredentialKind::Certificate => new_user(tx, name)?,
+        // The new user is an administrator, whom a typing error must not create in a cluster that limits rights.
+        None if credential.kind == CredentialKind::Certificate
+            && tx.base().users().all(|user| user.rights.role == UserRole::Admin) =>
+        {
+            new_user(tx, name)?
+        }
         None => return Err(unknown_user(name)),
     };
     user.credentials

@@ -3,10 +3,12 @@
 mod data;
 mod progress;
 mod transfer;
+mod undelete;
 
 pub use progress::OperationProgress;
 pub(super) use progress::{abandon, advance, cancel, redirect_tasks};
 pub use transfer::RestoredVolume;
+pub(super) use undelete::check_operator;
 
 use super::{
     transaction::{PlanResult, Transaction},
@@ -15,8 +17,8 @@ use super::{
 use crate::{
     data::volumes::{self, backups, usage},
     model::{
-        Backup, BackupPolicy, Consistency, DataName, Meta, Node, NodeId, NodeState, OperationId,
-        OperationKind, OperationStep, OperationVolume, VolumeOperation,
+        Backup, BackupPolicy, Consistency, DataName, DeletedVolume, Meta, Node, NodeId, NodeState,
+        OperationId, OperationKind, OperationStep, OperationVolume, VolumeOperation,
     },
     request::{
         limits::{MAX_OPERATION_VOLUMES, MAX_VOLUME_OPERATIONS},
@@ -45,6 +47,11 @@ pub enum OperationRequest {
         volumes: Vec<RestoredVolume>,
         /// Defaults to the volumes' node, or to any eligible one if that is lost.
         to: Option<String>,
+    },
+    /// Brings volumes back from the trash of a node, in place of those that have their names now.
+    Undelete {
+        node: NodeId,
+        volumes: Vec<DeletedVolume>,
     },
     /// Moves volumes, and all others that their tasks use.
     Move {
@@ -92,6 +99,7 @@ pub(super) fn start(
             backup(tx, names, node, (store.as_deref(), *consistency), *is_scheduled)?
         }
         OperationRequest::Restore { volumes, to } => transfer::restore(tx, volumes, to.as_deref())?,
+        OperationRequest::Undelete { node, volumes } => undelete::plan(tx, node, volumes)?,
         OperationRequest::Move {
             names,
             from,

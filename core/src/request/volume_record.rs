@@ -1,15 +1,15 @@
 //! Changes the cluster's records of volumes: backup settings, replicas and stale copies.
 
 use super::{
-    Response,
+    Response, data_secrets,
     transaction::{PlanResult, Transaction},
     volume_operation::{self, OperationProgress, OperationRequest},
 };
 use crate::{
     data::volumes::{self, backups::check_store_exists, holds, identity, usage},
     model::{
-        BackupHooks, BackupPolicy, BackupStatus, ClusterVolume, DataId, DataName, Node, NodeId, NodeState,
-        OperationId, StaleCopy, VolumeReplica, WallTime,
+        Backup, BackupHooks, BackupPolicy, BackupStatus, ClusterVolume, DataId, DataName, Node, NodeId,
+        NodeState, OperationId, StaleCopy, VolumeReplica, WallTime,
     },
     request::{
         limits::MAX_VOLUME_RECORDS,
@@ -18,6 +18,7 @@ use crate::{
     },
     store::{ObjectKey, StoreView, resolve},
 };
+use std::sync::Arc;
 
 /// Maximum number of stale copies on removed nodes that a record remembers, in case their machines return.
 const MAX_ORPHANED_COPIES: usize = 16;
@@ -65,6 +66,23 @@ pub enum VolumeChange {
         name: String,
         node: NodeId,
     },
+    /// Creates the generated secrets again that existing data depends on, and that a user has removed.
+    UndeleteSecrets {
+        name: String,
+    },
+    /// Deletes the versions of generated secrets that no data can need any more.
+    AgeSecrets,
+    /// Records backups that are newer than the state from which the cluster was restored.
+    RecordStored(Vec<StoredBackup>),
+}
+
+/// The newest backup in a repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredBackup {
+    pub name: String,
+    pub replica: u32,
+    pub store: String,
+    pub backup: Backup,
 }
 
 pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> PlanResult<Response> {
@@ -87,6 +105,11 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> PlanRes
         }
         VolumeChange::MarkLate { name, replica, late } => {
             edit_status(tx, name, *replica, |status| status.late = *late);
+        }
+        VolumeChange::UndeleteSecrets { name } => data_secrets::undelete(tx, name)?,
+        VolumeChange::AgeSecrets => data_secrets::age(tx),
+        VolumeChange::RecordStored(stored) => {
+            stored.iter().try_for_each(|stored| record_stored(tx, stored))?
         }
         VolumeChange::ClearStale { name, node } => {
             clear_stale(tx, name, resolve::node(tx.base(), node.as_str())?);
@@ -329,6 +352,62 @@ fn forget(tx: &mut Transaction<'_>, name: &str) -> PlanResult<()> {
         }
     });
     Ok(())
+}
+
+/// Makes the tasks of a volume wait for its recovery, if the restored cluster does not know its backups and no node has it.
+fn record_stored(tx: &mut Transaction<'_>, stored: &StoredBackup) -> PlanResult<()> {
+    let StoredBackup {
+        name,
+        replica,
+        store,
+        backup,
+    } = stored;
+    let view = tx.base();
+    let hold = view.cluster().and_then(|cluster| cluster.status.hold);
+    let known = view
+        .cluster_volume(name)
+        .and_then(|volume| volume.replicas.get(replica));
+    let is_on_host = |node: &&Arc<Node>| node.name() == backup.host;
+    let is_back = view.nodes().any(|node| {
+        node.status.state == NodeState::Ready
+            && (volumes::reports(node, name) || (is_on_host(&node) && node.meta.created_at < backup.time))
+    });
+    if hold.is_none_or(|hold| backup.time <= hold.backup_time)
+        || is_back
+        || known.is_some_and(|known| known.backup.last.is_some())
+    {
+        return Ok(());
+    }
+    check_capacity(&tx.view, name)?;
+    // A node whose last report lacks the volume would count as having deleted it.
+    let holder = view
+        .nodes()
+        .filter(is_on_host)
+        .find(|node| volumes::reports(node, name));
+    let record = VolumeReplica {
+        node: holder.map_or_else(|| NodeId::mint(tx.ids), |node| node.id.clone()),
+        hostname: backup.host.clone(),
+        backup: BackupStatus {
+            last: Some(backup.clone()),
+            store: store.clone(),
+            ..BackupStatus::starting(tx.wall)
+        },
+        data: backup.lineage.as_ref().and_then(|lineage| lineage.data.clone()),
+    };
+    edit(tx, name, |volume| volume.replicas.insert(*replica, record));
+    Ok(())
+}
+
+/// Forgets the replicas that a user has deleted from a node which is being removed, so that no recovery brings them back.
+pub(super) fn forget_deleted(tx: &mut Transaction<'_>, node: &NodeId) {
+    let view = tx.base();
+    for volume in view.cluster_volumes().filter(|volume| volume.mirror.is_none()) {
+        if volume.replica_on(node).is_some() && holds::is_deleted(view, node, &volume.name) {
+            edit(tx, &volume.name, |volume| {
+                volume.replicas.retain(|_, replica| replica.node != *node)
+            });
+        }
+    }
 }
 
 fn still_exists(name: &str, host: &str) -> Rejection {

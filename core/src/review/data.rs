@@ -16,9 +16,10 @@ use super::{Finding, FindingCode, by_name};
 use crate::{
     data::{
         host_paths,
-        volumes::{backups, names, noun, successor, usage},
+        volumes::{backups, names, noun, remote, successor, usage},
     },
     model::{DataName, HostPath, Node, NodeId, Service, ServiceId, Slot, Stack, StackId, VolumeDriver},
+    request::rejection::{Rejection, RejectionCode},
     store::StoreView,
 };
 use mounts::DataMount;
@@ -125,19 +126,17 @@ impl<'a> DataReview<'a> {
             .iter()
             .map(|it| it.location)
             .filter(|it| needs_paths && DataName::parse(it).is_folder());
-        let containers = self
+        let unprotected = self
             .services
             .iter()
-            .map(|it| &it.spec.task.container)
-            .filter(|container| {
-                self.stack
-                    .is_some_and(|stack| policies::expects_backups(&stack.spec, container))
-            });
+            .filter(|service| policies::misses_anonymous_volumes(self, service));
+        let containers = unprotected.map(|service| &service.spec.task.container);
         SurveyQueries {
             paths: paths.map(str::to_owned).collect(),
             volumes: self.new_volumes(),
             containers: anonymous::containers(self),
             images: containers
+                .chain(anonymous::images(self))
                 .map(|it| (it.image.clone(), it.image_digest.clone()))
                 .collect(),
         }
@@ -151,6 +150,34 @@ impl<'a> DataReview<'a> {
             self.docker_volumes(survey),
         ]
         .concat()
+    }
+
+    /// Rejects a deploy whose services mount an external volume that no node has, as Compose does.
+    pub fn check_external(&self, external: &BTreeSet<String>, survey: &Survey) -> Result<(), Rejection> {
+        let is_changed = |service: &&&Service| {
+            self.before
+                .service(&service.id)
+                .is_none_or(|old| old.spec != service.spec)
+        };
+        let mounted = self
+            .services
+            .iter()
+            .filter(is_changed)
+            .flat_map(|service| remote::plain_volumes(&service.spec.task.container));
+        let mut wanted = mounted.filter(|name| external.contains(*name) && !name.contains("{{"));
+        let is_surveyed = |name: &String| survey.nodes.values().any(|node| node.drivers.contains_key(name));
+        let Some(name) = wanted.find(|name| !remote::exists(self.before, name) && !is_surveyed(name)) else {
+            return Ok(());
+        };
+        let rejection = Rejection::new(RejectionCode::NotFound, remote::describe_missing(name));
+        let of_docker = survey
+            .nodes
+            .iter()
+            .find_map(|(id, node)| Some((self.after.node(id)?, node.docker_volumes.get(name)?)));
+        Err(match of_docker {
+            Some((node, dir)) => rejection.with_hint(describe_import(name, node, dir)),
+            None => rejection,
+        })
     }
 
     /// Returns the local volumes that no node had before the request.
@@ -195,25 +222,33 @@ impl<'a> DataReview<'a> {
                 .iter()
                 .filter(|(name, _)| volumes.contains(*name))
             {
-                let is_plain = dir
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || "/_-.".contains(c));
-                let dir = if is_plain {
-                    dir.clone()
-                } else {
-                    format!("'{}'", dir.replace('\'', r"'\''"))
-                };
                 let message = format!(
-                    "volume {name} starts empty, although Docker has a volume of that name on node {}; to take over its \
-                     files, stop Docker's containers and run there: tar -C {dir} -c . | shoal volume import {name} \
-                     (once a task has used the volume, scale its service to 0 first and add --replace)",
-                    node.name()
+                    "volume {name} starts empty, although {} (once a task has used the volume, scale its service to 0 first and \
+                     add --replace)",
+                    describe_import(name, node, dir)
                 );
                 warnings.push(FindingCode::StartsEmpty.about(name, message));
             }
         }
         warnings
     }
+}
+
+/// Describes how to take over the volume that Docker has in `dir`.
+fn describe_import(name: &str, node: &Node, dir: &str) -> String {
+    let is_plain = dir
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/_-.".contains(c));
+    let dir = if is_plain {
+        dir.to_owned()
+    } else {
+        format!("'{}'", dir.replace('\'', r"'\''"))
+    };
+    format!(
+        "Docker has a volume of that name on node {}; to take over its files, stop Docker's containers and run there: tar -C \
+         {dir} -c . | shoal volume import {name}",
+        node.name()
+    )
 }
 
 /// Returns the warnings for removing a node. Tasks keep waiting for data that has a backup, and start without the rest.

@@ -24,6 +24,12 @@ pub enum FindingCode {
     DataUnmounted,
     /// An anonymous volume is deleted with files that its task wrote.
     DataDiscarded,
+    /// A volume is deleted, and no trash can keep it.
+    DeletedForGood,
+    /// The files of a database server get another writer.
+    DatabaseShared,
+    /// Data gets another secret than the generated one that it was written with.
+    SecretReplaced,
     BackupsEnded,
     RetentionShortened,
     RouteRemoved,
@@ -35,6 +41,10 @@ pub enum FindingCode {
     /// Tasks that mount the same name see different files.
     DataSplit,
     SecondWriter,
+    /// A user gives a generated secret another value, which its data does not know.
+    SecretRotated,
+    /// A kept anonymous volume hides the files of a new image.
+    FilesHidden,
     NotBackedUp,
     /// Tasks cannot run where they must.
     Placement,
@@ -48,6 +58,8 @@ pub enum FindingCode {
     ReviewLost,
     /// Data stays on its node without a service.
     DataUnused,
+    /// An anonymous volume will tie its service to a node.
+    TiedToNode,
     UnpinnedImage,
     /// A setting works differently than in other tools.
     Remark,
@@ -96,6 +108,9 @@ impl FindingCode {
             Self::DataReplaced => ("data-replaced", Level::Loss),
             Self::DataUnmounted => ("data-unmounted", Level::Loss),
             Self::DataDiscarded => ("data-discarded", Level::Loss),
+            Self::DeletedForGood => ("deleted-for-good", Level::Loss),
+            Self::DatabaseShared => ("database-shared", Level::Loss),
+            Self::SecretReplaced => ("secret-replaced", Level::Loss),
             Self::BackupsEnded => ("backups-ended", Level::Loss),
             Self::RetentionShortened => ("retention-shortened", Level::Loss),
             Self::RouteRemoved => ("route-removed", Level::Loss),
@@ -104,6 +119,8 @@ impl FindingCode {
             Self::MountMoved => ("mount-moved", Level::Warning),
             Self::DataSplit => ("data-split", Level::Warning),
             Self::SecondWriter => ("second-writer", Level::Warning),
+            Self::SecretRotated => ("secret-rotated", Level::Warning),
+            Self::FilesHidden => ("files-hidden", Level::Warning),
             Self::NotBackedUp => ("not-backed-up", Level::Warning),
             Self::Placement => ("placement", Level::Warning),
             Self::RouteBypassed => ("route-bypassed", Level::Warning),
@@ -112,6 +129,7 @@ impl FindingCode {
             Self::QuotaExceeded => ("quota-exceeded", Level::Warning),
             Self::ReviewLost => ("review-lost", Level::Warning),
             Self::DataUnused => ("data-unused", Level::Note),
+            Self::TiedToNode => ("tied-to-node", Level::Note),
             Self::UnpinnedImage => ("unpinned-image", Level::Note),
             Self::Remark => ("remark", Level::Note),
         }

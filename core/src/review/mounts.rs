@@ -8,7 +8,9 @@ use crate::{
         self, identity,
         owners::{has_prefix, overlap, pattern},
     },
-    model::{ContainerSpec, DataName, Mount, MountSource, Node, Service, Slot, VolumeDriver, templates},
+    model::{
+        ContainerSpec, DataName, Mount, MountSource, Node, Service, Slot, VolumeDriver, VolumeSlot, templates,
+    },
     store::StoreView,
 };
 use std::{
@@ -230,7 +232,7 @@ fn left_since_removal(change: &Transition<'_>, arrivals: &Arrivals<'_>) -> BTree
         .flat_map(|node| &node.data);
     let findings = records.filter_map(|(name, record)| {
         let writer = record.writers.keys().find(|writer| has_successor(writer))?;
-        if record.missing || record.writers.keys().any(|writer| exists(view, writer)) || is_mounted(name) {
+        if record.missing || VolumeSlot::of_volume(name).is_some() || record.writers.keys().any(|writer| exists(view, writer)) || is_mounted(name) {
             return None;
         }
         let noun = volumes::noun(name);

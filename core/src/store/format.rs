@@ -21,6 +21,9 @@ use std::sync::Arc;
 /// The format of the previous release. An upgraded cluster keeps it until it is finalised, and an older store is raised to it.
 pub const PREVIOUS_RELEASE: u32 = 19;
 
+/// The first format in which replicas keep their anonymous volumes, and in which `volume undelete` can replace a volume.
+pub const KEPT_DATA: u32 = 20;
+
 /// The number of the previous release, for messages.
 pub const PREVIOUS_RELEASE_NAME: &str = "0.4";
 
@@ -56,10 +59,28 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
             reduce_part(&mut node.status);
             if let Some(description) = &mut node.description {
                 description.problems.iter_mut().for_each(reduce_part);
+                description.unlisted_volumes.clear();
+                description.remote_volumes.clear();
+                for record in description.data.values_mut() {
+                    record.owner = None;
+                    record.database = None;
+                }
             }
         }
         Object::Service(service) => Arc::make_mut(service).update.iter_mut().for_each(reduce_part),
-        Object::Task(task) => Arc::make_mut(task).wait.iter_mut().for_each(reduce_part),
+        Object::Task(task) => {
+            let task = Arc::make_mut(task);
+            task.wait.iter_mut().for_each(reduce_part);
+            task.status.has_anonymous_volumes = false;
+        }
+        Object::Stack(stack) => {
+            let stack = Arc::make_mut(stack);
+            let earlier = stack.history.iter_mut().map(|revision| &mut revision.spec);
+            for spec in earlier.chain([&mut stack.spec]) {
+                spec.external_volumes.clear();
+            }
+        }
+        Object::PayloadVersion(version) => Arc::make_mut(version).kept = None,
         _ => {}
     }
     object

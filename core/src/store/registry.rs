@@ -1,10 +1,12 @@
 //! Determines an image's registry, and looks up the cluster's stored credentials for it.
 //!
-//! The cluster's credentials are a secret named `login:HOST`, and a service's own one named `login:HOST/SERVICE`. No container
-//! may mount them. Managers use them to resolve tags, and pass them to nodes that pull from that registry.
+//! A service's credentials are a secret named `login:HOST/SERVICE`, and serve only its stack. Those that an administrator has shared
+//! are named `login:HOST`. No container may mount them. Managers use them to resolve tags, and pass them to nodes that pull from that registry.
 
 use crate::{
-    model::{Labels, Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, ServiceSpec},
+    model::{
+        Labels, Payload, PayloadContent, PayloadKey, PayloadKind, PayloadSpec, STACK_LABEL, ServiceSpec,
+    },
     request::Request,
     store::StoreView,
 };
@@ -15,6 +17,25 @@ pub const DOCKER_HUB: &str = "docker.io";
 
 /// Name prefix of secrets that hold registry credentials. No other secret name contains a colon.
 const LOGIN_PREFIX: &str = "login:";
+
+/// Maximum number of its stack's other logins that a service tries. Repeated failures can lock an account.
+const MAX_STACK_LOGINS: usize = 2;
+
+/// The service for which an image is pulled. It need not exist yet.
+#[derive(Clone, Copy, Debug)]
+pub struct ImageUser<'a> {
+    pub service: &'a str,
+    pub stack: Option<&'a str>,
+}
+
+impl<'a> ImageUser<'a> {
+    pub fn of(spec: &'a ServiceSpec) -> Self {
+        Self {
+            service: spec.lifecycle.run_of.as_ref().unwrap_or(&spec.name),
+            stack: spec.labels.get(STACK_LABEL).map(String::as_str),
+        }
+    }
+}
 
 /// Returns the registry whose credentials the named secret holds, if it is such a secret.
 pub fn login_registry(secret: &str) -> Option<&str> {
@@ -54,37 +75,45 @@ pub fn image_registry(image: &str) -> &str {
     }
 }
 
-/// Returns the credentials to try for an image, in order: the service's own, and the cluster's. Without a `service`, any
-/// that runs the image stands in.
-pub fn logins_for<'a>(view: &'a StoreView, service: Option<&str>, image: &str) -> Vec<&'a PayloadContent> {
+/// Returns the credentials to try for an image, in order: the service's own, the newest ones of its stack, and the shared ones.
+/// Without a `user`, any service that runs the image stands in.
+pub fn logins_for<'a>(
+    view: &'a StoreView,
+    user: Option<ImageUser<'_>>,
+    image: &str,
+) -> Vec<&'a PayloadContent> {
     let registry = image_registry(image);
-    let runs_image = |name: &&str| {
-        let service = view.service_by_name(name);
-        service.is_some_and(|service| {
-            service
-                .spec
-                .task
-                .container
-                .images()
-                .any(|(used, _)| used == image)
-        })
-    };
-    let owner = match service {
-        Some(name) => {
-            let origin = view
-                .service_by_name(name)
-                .and_then(|run| run.spec.lifecycle.run_of.as_ref());
-            Some(origin.map_or(name, String::as_str))
+    let owned = view
+        .payloads()
+        .filter(|payload| login_registry(&payload.spec.name) == Some(registry));
+    let mut owned =
+        Vec::from_iter(owned.filter_map(|payload| Some((login_service(&payload.spec.name)?, payload))));
+    owned.sort_by_key(|(_, payload)| std::cmp::Reverse(payload.meta.version));
+    let user = user.or_else(|| {
+        let mut specs = owned
+            .iter()
+            .filter_map(|(name, _)| Some(&view.service_by_name(name)?.spec));
+        specs
+            .find(|spec| spec.task.container.images().any(|(used, _)| used == image))
+            .map(ImageUser::of)
+    });
+    let stack = user.and_then(|user| view.stack_by_name(user.stack?));
+    let own = user.and_then(|user| login_secret(view, registry, Some(user.service)));
+    let of_stack = owned.iter().filter(|(name, _)| {
+        let other = view.service_by_name(name);
+        other
+            .zip(stack)
+            .is_some_and(|(other, stack)| other.stack.as_ref() == Some(&stack.id))
+    });
+    let mut logins = Vec::from_iter(own.and_then(|payload| content(view, payload)));
+    let limit = logins.len() + MAX_STACK_LOGINS;
+    for login in of_stack.filter_map(|(_, payload)| content(view, payload)) {
+        if logins.len() < limit && !logins.contains(&login) {
+            logins.push(login);
         }
-        None => view
-            .payloads()
-            .filter_map(|payload| login_service(&payload.spec.name))
-            .find(runs_image),
-    };
-    let owners = owner.map(Some).into_iter().chain([None]);
-    let mut logins =
-        Vec::from_iter(owners.filter_map(|owner| content(view, login_secret(view, registry, owner)?)));
-    logins.dedup();
+    }
+    let shared = login_secret(view, registry, None).and_then(|payload| content(view, payload));
+    logins.extend(shared.filter(|login| !logins.contains(login)));
     logins
 }
 

@@ -349,6 +349,7 @@ mod tests {
                 started: None,
                 reason: None,
                 oom_kills: 0,
+                has_anonymous_volumes: false,
             },
             not_before: None,
             network_container: None,

@@ -130,6 +130,7 @@ fn task(n: usize, flavour: usize) -> Task {
             started: None,
             reason: None,
             oom_kills: 0,
+            has_anonymous_volumes: false,
         },
         not_before: None,
         network_container: None,

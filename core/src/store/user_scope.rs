@@ -5,7 +5,10 @@
 mod redact;
 
 use crate::{
-    data::volumes::owners::{VolumeClaim, has_prefix, overlap},
+    data::volumes::{
+        anonymous,
+        owners::{VolumeClaim, has_prefix, overlap},
+    },
     model::{Payload, PayloadKind, STACK_LABEL, ServiceId, SharedKind, StackId, UserRights, UserRole},
     report::events::{ClusterEvent, EventSubject},
     store::{Event, EventKind, Object, ObjectKey, StoreView, registry::login_registry},
@@ -74,7 +77,11 @@ pub fn volume_filter(full: &StoreView, rights: &UserRights) -> impl Fn(&str) -> 
     let owned = full
         .cluster_volumes()
         .filter(|it| it.owner.as_ref().is_some_and(|owner| rights.has_stack(owner)));
+    let services = full
+        .services()
+        .filter(|service| sees_stack(full, rights, service.stack.as_ref()));
     let all = mounted
+        .chain(services.flat_map(|service| anonymous::of_service(full, service)))
         .chain(owned.map(|it| it.name.clone()))
         .chain(rights.views_everything().then(|| "*".to_owned()));
     let (patterns, names): (BTreeSet<String>, _) = all.partition(|name| name.contains('*'));

@@ -443,11 +443,15 @@ impl StoreView {
         self.payloads.values()
     }
 
+    pub fn payload_versions(&self) -> impl Iterator<Item = &Arc<PayloadVersion>> {
+        self.payload_versions.values()
+    }
+
     pub fn payload_version(&self, key: &PayloadKey) -> Option<&Arc<PayloadVersion>> {
         self.payload_versions.get(key)
     }
 
-    /// Returns whether any revision refers to this payload version.
+    /// Returns whether any revision refers to this payload version, or any data depends on it.
     pub fn is_payload_referenced(&self, key: &PayloadKey) -> bool {
         let first = RevisionKey {
             service: ServiceId::LOWEST,
@@ -456,6 +460,9 @@ impl StoreView {
         let from = (key.clone(), first);
         let next = self.indexes.payload_references.range(from..).next();
         next.is_some_and(|(named, _)| named == key)
+            || self
+                .payload_version(key)
+                .is_some_and(|version| version.kept.is_some())
     }
 
     /// Returns a payload's versions, oldest first.

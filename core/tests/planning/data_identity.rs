@@ -29,6 +29,8 @@ pub(super) fn report(world: &mut World, node: &NodeId, name: &str, number: u64, 
             .into_iter()
             .map(|(name, slot)| (name.to_owned(), slot))
             .collect(),
+        database: None,
+        owner: None,
     };
     describe(world, node, |it| drop(it.data.insert(name.to_owned(), record)));
 }

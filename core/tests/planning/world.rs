@@ -631,6 +631,7 @@ pub(crate) fn task_report(task: TaskId, state: TaskState) -> TaskReport {
             started: None,
             reason: None,
             oom_kills: 0,
+            has_anonymous_volumes: false,
         },
         wait: None,
     }

@@ -220,10 +220,11 @@ impl StateMachine {
     /// The events are inserted at `first_output`, before the replies for the same entries, so that a caller
     /// that receives a reply can already observe the change.
     fn publish(&mut self, mut events: Vec<Event>, first_output: usize) {
-        if events.is_empty() {
-            return;
-        }
         let view = self.store.snapshot();
+        if events.is_empty() {
+            // Finalising an upgrade changes no object.
+            return self.assign(&view, &events);
+        }
         if self.config.bugs.has(Bug::EventDropped) {
             let remaining: Vec<Event> = events
                 .iter()

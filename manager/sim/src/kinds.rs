@@ -3,7 +3,9 @@
 //! The match is exhaustive, so a new kind does not compile until it is listed. A long run fails if a generated kind was
 //! never accepted.
 
-use shoal_core::request::{AutomationChange, Request, RoutingChange, TrustChange, VolumeChange};
+use shoal_core::request::{
+    AutomationChange, OperationRequest, Request, RoutingChange, TrustChange, VolumeChange,
+};
 
 macro_rules! kinds {
     (generated { $($name:ident: $pattern:pat,)* } excluded { $($other:pat => $reason:literal,)* }) => {
@@ -49,6 +51,7 @@ kinds! {
         Bootstrap: Request::Bootstrap { .. },
         AddNode: Request::AddNode { .. },
         ChangeBackupStore: Request::ChangeBackupStore(_),
+        Undelete: Request::ChangeVolumes(VolumeChange::Start { request: OperationRequest::Undelete { .. }, .. }),
         StartOperation: Request::ChangeVolumes(VolumeChange::Start { .. }),
         AdvanceOperation: Request::ChangeVolumes(VolumeChange::Advance { .. }),
         CancelOperation: Request::ChangeVolumes(VolumeChange::Cancel { .. }),
@@ -77,7 +80,8 @@ kinds! {
         Request::ChangeTrust(TrustChange::AddTicket(_) | TrustChange::Join { .. } | TrustChange::Approve(_))
             => "the simulated nodes need no tokens and have no images",
         Request::Gated { .. } => "`promises::plan` plans each deploy again behind a gate",
-        Request::ResumeCluster => "the simulator does not restore cluster backups",
+        Request::ChangeVolumes(VolumeChange::UndeleteSecrets { .. } | VolumeChange::AgeSecrets) => "the simulated stacks have no generated secrets",
+        Request::ResumeCluster | Request::ChangeVolumes(VolumeChange::RecordStored(_)) => "the simulator does not restore cluster backups",
         Request::ChangeVolumes(VolumeChange::Forget { .. }) => "it gives up data, which the checks would report as lost",
         Request::ChangeVolumes(VolumeChange::Configure { .. } | VolumeChange::MarkLate { .. } | VolumeChange::RemoveOperations(_))
             => "it takes effect only after longer than a run lasts",

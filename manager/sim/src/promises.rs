@@ -14,6 +14,7 @@ use crate::{
     operator::is_stack_data,
     worker::{Process, Worker},
 };
+use shoal_core::model::VolumeSlot;
 use shoal_core::{
     data::volumes::identity,
     model::{
@@ -138,6 +139,22 @@ pub(super) fn volume_of(spec: &TaskSpec) -> Option<&String> {
     names.find(|name| is_stack_data(name))
 }
 
+/// Returns the name under which a slot keeps the anonymous volume of one of the operator's services.
+pub(super) fn anonymous_volume(service: &str, slot: &Slot, spec: &TaskSpec) -> Option<String> {
+    let mut mounts = spec.container.mounts.iter();
+    let mount = mounts.find(|mount| matches!(mount.source, MountSource::Volume { name: None, .. }))?;
+    is_stack_data(service).then(|| VolumeSlot::new(service, slot).volume(&mount.target))
+}
+
+/// Returns the node on which the service's only replica has last run, if that has its anonymous volume.
+pub(super) fn anonymous_home<'a>(view: &'a StoreView, service: &Service) -> Option<&'a Node> {
+    let name = anonymous_volume(&service.spec.name, &Slot::Replica(1), &service.spec.task)?;
+    let node = view.node(&service.volume_nodes.get(&1)?.node)?;
+    let owner = identity::record(node, &name)?.owner.as_ref();
+    (has_current_copy(view, node, &name) && owner.is_none_or(|owner| owner.service == service.id))
+        .then_some(node)
+}
+
 /// Returns whether the node reports a copy of the data. Every fake node reports the identities of all its data.
 fn reports_copy(node: &Node, name: &str) -> bool {
     node.description
@@ -158,6 +175,20 @@ pub(super) fn has_current_copy(view: &StoreView, node: &Node, name: &str) -> boo
 fn check_data(view: &StoreView, old: Option<&Task>, task: &Task) -> Result<(), String> {
     let is_new = task.status.state == TaskState::Assigned
         && old.is_none_or(|old| old.status.state < TaskState::Assigned);
+    let home = view
+        .service(&task.service)
+        .and_then(|service| anonymous_home(view, service));
+    if let Some(home) = home
+        && is_new
+        && task.slot == Slot::Replica(1)
+        && task.node.as_ref() != Some(&home.id)
+    {
+        return Err(format!(
+            "task {} was assigned away from its anonymous volume on {}",
+            task.id,
+            home.name()
+        ));
+    }
     let name = view
         .revision(&task.revision_key())
         .and_then(|revision| volume_of(&revision.task));

@@ -202,6 +202,7 @@ async fn session_receives_assignments_and_report_acks() {
         wall: WallTime(0),
         reason: None,
         oom_kills: 0,
+        has_anonymous_volumes: false,
     };
     let mut events = handle.subscribe(None).unwrap();
     feed.reports(

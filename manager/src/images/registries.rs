@@ -11,7 +11,10 @@ use shoal_api::{
 use shoal_core::{
     data::needs,
     model::{Service, UpdateState, is_project_image},
-    store::{Change, Object, StoreView, registry::logins_for},
+    store::{
+        Change, Object, StoreView,
+        registry::{ImageUser, logins_for},
+    },
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,16 +29,20 @@ const LOOKUP_CONCURRENCY: usize = 8;
 /// The time for all lookups of one node's request. It is below that node's timeout.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the login for an image as Docker's `AuthConfig`, with the login to try next under `fallback`. A node of an older
-/// release ignores that key.
-pub(crate) fn login_for(view: &StoreView, service: Option<&str>, image: &str) -> Option<Vec<u8>> {
-    let logins = logins_for(view, service, image);
-    let parse = |index: usize| serde_json::from_slice::<Map<String, Value>>(logins.get(index)?.bytes()).ok();
-    let chained = parse(0).zip(parse(1)).and_then(|(mut first, next)| {
-        first.insert("fallback".to_owned(), next.into());
-        serde_json::to_vec(&first).ok()
+/// Returns the login for an image as Docker's `AuthConfig`. Each login has the one to try next under `fallback`.
+pub(crate) fn login_for(view: &StoreView, user: Option<ImageUser<'_>>, image: &str) -> Option<Vec<u8>> {
+    let logins = logins_for(view, user, image);
+    let parsed = logins
+        .iter()
+        .filter_map(|login| serde_json::from_slice::<Map<String, Value>>(login.bytes()).ok());
+    let chained = parsed.rev().reduce(|next, mut login| {
+        login.insert("fallback".to_owned(), next.into());
+        login
     });
-    chained.or_else(|| Some(logins.first()?.bytes().to_vec()))
+    match logins.as_slice() {
+        [only] => Some(only.bytes().to_vec()),
+        _ => serde_json::to_vec(&chained?).ok(),
+    }
 }
 
 /// Returns whether the registry in the image's name responds and has the digest.
@@ -90,8 +97,14 @@ pub(crate) async fn check_rollback(
             format!("the project files {digest}")
         } else {
             let pinned = with_digest(&name, &digest);
+            let user = ImageUser {
+                service: &service,
+                stack: view
+                    .service_by_name(&service)
+                    .and_then(|current| ImageUser::of(&current.spec).stack),
+            };
             match resolver
-                .resolve(&pinned, login_for(view, Some(&service), &name).as_deref())
+                .resolve(&pinned, login_for(view, Some(user), &name).as_deref())
                 .await
             {
                 Ok(_) => return Ok(()),

@@ -67,6 +67,7 @@ fn task(number: u64, desired: DesiredState, state: TaskState) -> Task {
             started: None,
             reason: None,
             oom_kills: 0,
+            has_anonymous_volumes: false,
         },
         not_before: None,
         network_container: None,

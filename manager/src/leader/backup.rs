@@ -5,6 +5,7 @@
 
 pub(crate) mod archive;
 mod images;
+mod projects;
 mod schedule;
 mod sealed;
 #[cfg(test)]
@@ -30,7 +31,7 @@ use shoal_core::{
     store::StoreView,
 };
 use shoal_data_protocol::{
-    BackupJob, BackupSource, DataProgram, Event, Job, JobError, Outcome, STALL_TIMEOUT, STALL_WARNING,
+    BackupJob, BackupSource, DataProgram, Job, JobError, Outcome, STALL_TIMEOUT, STALL_WARNING,
 };
 use std::{
     fs,
@@ -128,7 +129,11 @@ impl ClusterBackups {
         check_cluster(&view).map_err(BackupError::Rejected)?;
         fs::create_dir_all(&self.staging_root)?;
         let dir = TempDir::new_in(&self.staging_root)?;
-        let (images, warnings) = self.images.collect(&view, dir.path()).await?;
+        let (images, mut warnings) = self.images.collect(&view, dir.path()).await?;
+        let files = projects::ProjectFiles::of(&view, &self.node);
+        let path = dir.path().to_owned();
+        let (project_files, of_files) = blocking(move || files.save(&path)).await;
+        warnings.extend(of_files);
         let state = blocking(move || Zeroizing::new(encode_snapshot(&view.export(digest)))).await;
         let manifest = Manifest {
             time,
@@ -136,6 +141,7 @@ impl ClusterBackups {
             cluster_key: SecretText(hex::encode(self.authority.cluster_key())),
             state_bytes: state.len() as u64,
             images,
+            project_files,
             warnings,
         };
         Ok(StagedBackup { dir, manifest, state })
@@ -301,17 +307,17 @@ pub(crate) async fn run_job<F: Future<Output = ()>>(
 ) -> Result<(Outcome, Vec<String>), JobError> {
     let mut process = program.start(job).await?;
     loop {
-        let mut event = timeout(STALL_WARNING, process.next()).await;
+        let mut event = timeout(STALL_WARNING, process.advance()).await;
         if event.is_err() {
             on_stall(true).await;
-            event = timeout(STALL_TIMEOUT, process.next()).await;
+            event = timeout(STALL_TIMEOUT, process.advance()).await;
             on_stall(false).await;
         }
         let event = event.map_err(|_elapsed| {
             let minutes = STALL_TIMEOUT.as_secs() / 60;
             JobError::Failed(format!("the backup store made no progress for {minutes} minutes"))
         });
-        if let Event::Done(outcome) = event?? {
+        if let Some(outcome) = event?? {
             return Ok((outcome, process.warnings().to_vec()));
         }
     }

@@ -17,7 +17,7 @@ use jobs::NodeJobs;
 use shoal_api::v1::{self, data_job::Action};
 use shoal_core::{
     data::volumes::chores::{self, Chore},
-    model::{IdGen, NodeId, OperationId, StaleReason},
+    model::{DataId, IdGen, NodeId, OperationId},
     plan::dispatcher::Position,
     request::{OperationProgress, Request, VolumeChange},
 };
@@ -33,6 +33,9 @@ use tokio::{
 
 /// The interval at which schedules are examined.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Like `SCHEDULE_INTERVAL`, in an idle cluster whose store does not change. Kept secrets age even there.
+const IDLE_SCHEDULE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The shortest time between two examinations of the store, which bounds their cost while it changes quickly.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
@@ -80,13 +83,16 @@ impl LeaderTask for VolumeRunner {
             applied.mark_unchanged();
             let view = self.handle.view();
             let mut due = chores::urgent(&view);
-            if Instant::now() >= next_schedule {
+            let is_scheduled = Instant::now() >= next_schedule;
+            let mut has_work = !is_scheduled;
+            if is_scheduled {
                 next_schedule = Instant::now() + SCHEDULE_INTERVAL;
                 due.extend(chores::periodic(&view, wall_now()));
                 self.with_transfers(|transfers| {
                     transfers.retain(|id, _| view.volume_operation(id).is_some());
                 });
             }
+            has_work |= !due.is_empty();
             due.retain(|chore| running.iter().all(|(other, _)| other != chore));
             for chore in due {
                 running.push((
@@ -100,7 +106,12 @@ impl LeaderTask for VolumeRunner {
             drop(view);
             self.handle.metrics().record_task(Self::NAME, true);
             sleep(if is_idle { IDLE_INTERVAL } else { MIN_INTERVAL }).await;
-            let wait = if is_idle { Duration::MAX } else { SCHEDULE_INTERVAL };
+            // An idle leader sleeps until the next change, but only after it has examined all chores for the last one.
+            let wait = if is_idle && !has_work {
+                IDLE_SCHEDULE_INTERVAL
+            } else {
+                SCHEDULE_INTERVAL
+            };
             if let Ok(Err(_stopped)) = timeout(wait, applied.changed()).await {
                 return;
             }
@@ -144,7 +155,25 @@ impl VolumeRunner {
         match chore {
             Chore::Run(id) => Box::pin(operation::run(self, jobs, id)).await,
             Chore::Discard(id) => self.discard(jobs, id).await,
-            Chore::SetAside { name, node, reason } => set_aside(jobs, name, node, *reason).await,
+            Chore::SetAside { name, node, reason } => {
+                let reason = v1::StaleReason::from(*reason).into();
+                clear(
+                    jobs,
+                    node,
+                    (name, None),
+                    Action::SetAside(v1::SetAsideJob { reason }),
+                )
+                .await
+            }
+            Chore::Delete { name, node, data } => {
+                clear(
+                    jobs,
+                    node,
+                    (name, Some(data)),
+                    Action::Delete(v1::NoParameters {}),
+                )
+                .await
+            }
             Chore::Start(request) => {
                 let id = OperationId::mint(&mut IdGen::new(rand::random()));
                 self.propose(VolumeChange::Start {
@@ -185,15 +214,20 @@ impl VolumeRunner {
     }
 }
 
-async fn set_aside(jobs: &NodeJobs, name: &str, node: &NodeId, reason: StaleReason) -> Result<(), String> {
+/// Runs a job after which the node no longer reports the volume.
+async fn clear(
+    jobs: &NodeJobs,
+    node: &NodeId,
+    (name, data): (&str, Option<&DataId>),
+    action: Action,
+) -> Result<(), String> {
     let job = v1::DataJob {
         volumes: vec![v1::DataJobVolume {
             name: name.to_owned(),
+            data: data.map(ToString::to_string).unwrap_or_default(),
             ..v1::DataJobVolume::default()
         }],
-        action: Some(Action::SetAside(v1::SetAsideJob {
-            reason: v1::StaleReason::from(reason).into(),
-        })),
+        action: Some(action),
         ..v1::DataJob::default()
     };
     jobs.run(node, job).await.map_err(|error| error.to_string())?;

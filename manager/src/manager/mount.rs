@@ -91,7 +91,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         finder.clone(),
         components.copy_targets.clone(),
     );
-    let needs = NeedsService::new(handle(), Arc::clone(&deps.resolver));
+    let needs = NeedsService::new(handle(), Arc::clone(&deps.resolver), facts.is_development);
     let host_paths = HostPathsService::new(handle(), components.nodes.clone());
     let resolver = Arc::new(Resolver::new(deps.resolver, finder));
     let containers = ContainersService::new(
@@ -128,7 +128,12 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     let control = ControlService::new(handle(), resolver, facts, membership, nodes);
     let watch = WatchService::new(handle(), components.streams_shutdown.clone());
     let streaming = components.streams_shutdown.clone();
-    let backups = ClusterBackupsService::new(deps.backups, components.nodes.clone(), streaming.clone());
+    let backups = ClusterBackupsService::new(
+        deps.backups,
+        components.nodes.clone(),
+        volumes.clone(),
+        streaming.clone(),
+    );
     let changes = NodeChangesService::new(handle(), streaming.clone());
     let routing = RoutingService::new(handle(), components.nodes.clone(), streaming.clone());
     let automation = AutomationService::new(handle(), components.nodes.clone(), streaming.clone());

@@ -89,6 +89,17 @@ impl VolumesService {
         Ok(Response::new(Backup { pinned, ..backup }.into()))
     }
 
+    pub(super) async fn stored_volumes(&self, store: &BackupStore) -> Result<Vec<v1::StoredVolume>, Status> {
+        let action = Action::ListRepositories(v1::NoParameters {});
+        let mut paths = self
+            .on_repository((store.repository(CLUSTER_REPOSITORY), ""), action)
+            .await?
+            .repositories;
+        paths.sort();
+        let volumes = stream::iter(paths).map(|path| self.stored_volume(store, path));
+        Ok(volumes.buffered(LIST_CONCURRENCY).collect().await)
+    }
+
     /// Summarises one repository of a store. An unreadable one does not fail the list.
     async fn stored_volume(&self, store: &BackupStore, path: String) -> v1::StoredVolume {
         let (mut listed, error) = match self.backups_in(store.repository(&path)).await {
@@ -253,14 +264,7 @@ impl Backups for VolumesService {
         let name = request.into_inner().store;
         let store =
             Arc::clone(backups::store_or_only(&self.handle.view(), name.as_deref()).map_err(refusal_status)?);
-        let action = Action::ListRepositories(v1::NoParameters {});
-        let mut paths = self
-            .on_repository((store.repository(CLUSTER_REPOSITORY), ""), action)
-            .await?
-            .repositories;
-        paths.sort();
-        let volumes = stream::iter(paths).map(|path| self.stored_volume(&store, path));
-        let volumes = volumes.buffered(LIST_CONCURRENCY).collect().await;
+        let volumes = self.stored_volumes(&store).await?;
         Ok(Response::new(v1::ListStoredVolumesResponse { volumes }))
     }
 

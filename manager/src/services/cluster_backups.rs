@@ -2,7 +2,7 @@
 
 mod resume;
 
-use super::{refusal_status, write_error_status};
+use super::{refusal_status, volumes::VolumesService, write_error_status};
 use crate::{
     leader::backup::{BackupError, ClusterBackups, Trigger, blocking, check_cluster},
     routing::NodeRouter,
@@ -31,15 +31,22 @@ type ExportSender = mpsc::Sender<Result<v1::ExportClusterResponse, Status>>;
 pub(crate) struct ClusterBackupsService {
     backups: ClusterBackups,
     nodes: NodeRouter,
+    volumes: VolumesService,
     exports: Arc<Semaphore>,
     shutdown: CancellationToken,
 }
 
 impl ClusterBackupsService {
-    pub(crate) fn new(backups: ClusterBackups, nodes: NodeRouter, shutdown: CancellationToken) -> Self {
+    pub(crate) fn new(
+        backups: ClusterBackups,
+        nodes: NodeRouter,
+        volumes: VolumesService,
+        shutdown: CancellationToken,
+    ) -> Self {
         Self {
             backups,
             nodes,
+            volumes,
             exports: Arc::new(Semaphore::new(MAX_EXPORTS)),
             shutdown,
         }
@@ -100,7 +107,7 @@ impl cluster_backups_server::ClusterBackups for ClusterBackupsService {
         &self,
         request: Request<v1::ResumeClusterRequest>,
     ) -> Result<Response<v1::ResumeClusterResponse>, Status> {
-        let resumed = resume::resume(&self.backups.handle, &self.nodes, request.get_ref());
+        let resumed = resume::resume(&self.volumes, &self.nodes, request.get_ref());
         resumed.await.map(Response::new)
     }
 }

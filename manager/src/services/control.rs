@@ -492,9 +492,12 @@ impl Control for ControlService {
             &self.handle.view(),
             [(request.get_ref().reference.as_str(), None)],
         )?;
-        let reference = request.into_inner().reference;
+        let v1::ResolveImageRequest {
+            reference,
+            credential,
+        } = request.into_inner();
         Ok(Response::new(v1::ResolveImageResponse {
-            digest: self.images.digest(&reference).await?,
+            digest: self.images.digest(&reference, credential).await?,
             built_or_loaded: self.images.is_built_or_loaded(&reference).await,
         }))
     }

@@ -15,13 +15,14 @@ use crate::{
     routing::NodeRouter,
 };
 use shoal_api::{
-    convert::{Details, Malformed, status},
+    convert::{Details, Malformed, error_details, status},
     v1::{self, ErrorCode, images_server::Images},
 };
 use shoal_core::{
     model::{NodeId, Role, TaskId},
     plan::dispatcher::Position,
-    store::registry::{image_registry, store_login_request},
+    request::Request as Write,
+    store::registry::{ImageUser, image_registry, store_login_request},
 };
 use tonic::{Request, Response, Status, Streaming};
 
@@ -170,27 +171,42 @@ impl Images for ImagesService {
         }
         // Repeating these writes changes nothing, so the request's ID need not cover them.
         parse_request_id(&message.request_id)?;
-        for owner in message
-            .services
-            .iter()
-            .map(|name| Some(name.as_str()))
-            .chain([None])
-        {
+        let owners = message.services.iter().map(|name| Some(name.as_str()));
+        let mut verdict = None;
+        let mut warnings = Vec::new();
+        for owner in owners.chain(message.is_shared.then_some(None)) {
             let write = store_login_request(
                 &self.handle.view(),
                 &login.registry,
                 owner,
                 login.credential.clone().into(),
             );
-            if let Some(write) = write {
-                self.handle
-                    .propose(write, None)
-                    .await
-                    .map_err(write_error_status)?;
+            let Some(write) = write else { continue };
+            if matches!(write, Write::UpdatePayload { .. }) {
+                if verdict.is_none() {
+                    verdict = Some(
+                        self.nodes
+                            .client(self.nodes.own())
+                            .check_login(login.clone())
+                            .await,
+                    );
+                }
+                if let Some(Err(error)) = &verdict {
+                    let reason = error_details(error).message;
+                    warnings = vec![format!(
+                        "the cluster keeps its stored login for {}, because yours does not work: {reason}",
+                        login.registry
+                    )];
+                    continue;
+                }
             }
+            self.handle
+                .propose(write, None)
+                .await
+                .map_err(write_error_status)?;
         }
         let position = Some(Position::of(&self.handle.view()).into());
-        Ok(Response::new(v1::KeepLoginResponse { position }))
+        Ok(Response::new(v1::KeepLoginResponse { position, warnings }))
     }
 
     async fn read(
@@ -218,7 +234,7 @@ impl ImagesService {
         let (image, _) = images.find(|(_, known)| *known == Some(digest))?;
         Some(v1::RegistryLogin {
             registry: image_registry(image).to_owned(),
-            credential: login_for(&view, Some(&service.spec.name), image)?,
+            credential: login_for(&view, Some(ImageUser::of(&service.spec)), image)?,
         })
     }
 

@@ -5,18 +5,26 @@ use shoal_api::{
     convert::{Details, status},
     v1::{self, ErrorCode, needs_server::Needs},
 };
-use shoal_core::data::needs::{self, Need};
+use shoal_core::data::{
+    needs::{self, Need},
+    trash,
+};
 use std::{collections::BTreeMap, sync::Arc};
 use tonic::{Request, Response, Status};
 
 pub(crate) struct NeedsService {
     handle: DriverHandle,
     resolver: Arc<dyn ImageResolver>,
+    is_development: bool,
 }
 
 impl NeedsService {
-    pub(crate) fn new(handle: DriverHandle, resolver: Arc<dyn ImageResolver>) -> Self {
-        Self { handle, resolver }
+    pub(crate) fn new(handle: DriverHandle, resolver: Arc<dyn ImageResolver>, is_development: bool) -> Self {
+        Self {
+            handle,
+            resolver,
+            is_development,
+        }
     }
 }
 
@@ -36,7 +44,10 @@ impl Needs for NeedsService {
         // The store may have changed during the registry lookups.
         let view = self.handle.view();
         let needs = needs::of(&view);
+        // A restored cluster may have an outdated setting, and its users may yet need the trash.
+        let period = (!view.is_on_hold()).then(|| trash::period(&view, self.is_development));
         Ok(Response::new(v1::NeedsResponse {
+            trash_period_ns: period.map(|period| u64::try_from(period.as_nanos()).unwrap_or(u64::MAX)),
             volumes: to_proto(needs.volumes_on(&node, &message.volumes.into_iter().collect())),
             images: to_proto(needs.images_on(&node.id, &message.images.into_iter().collect(), &in_registry)),
         }))

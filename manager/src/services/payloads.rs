@@ -21,6 +21,7 @@ use shoal_core::{
     model::{Payload, PayloadKey, PayloadKind, Version},
     plan::dispatcher::{Position, payload_contents},
     request::{Request as Write, Response as WriteResponse},
+    review::secrets::of_rotation,
     store::{StoreView, resolve},
 };
 use tonic::{Request, Response, Status};
@@ -97,15 +98,27 @@ impl Payloads for PayloadsService {
     ) -> RpcResult<v1::UpdatePayloadResponse> {
         let scope = CallScope::of(&request);
         let message = request.into_inner();
+        let kind = parse_kind(message.kind)?;
+        let before = self.handle.view();
         let write = Write::UpdatePayload {
-            kind: parse_kind(message.kind)?,
+            kind,
             reference: message.reference,
             version: Version(message.version),
             labels: message.labels,
             content: message.content.map(Into::into),
         };
+        let mut warnings = Vec::new();
         let services = match self.propose(scope.write(write), &message.request_id).await? {
-            WriteResponse::Payload { services, .. } => services,
+            WriteResponse::Payload { id, services } => {
+                let version = self.handle.view().payload(&id).map(|new| new.version);
+                let rotated = before.payload(&id).filter(|old| Some(old.version) != version);
+                warnings.extend(
+                    rotated
+                        .and_then(|old| of_rotation(&before, old))
+                        .map(|finding| finding.message),
+                );
+                services
+            }
             // A retried request that had already taken effect.
             WriteResponse::Done => Vec::new(),
             other => return Err(unexpected_response(&other)),
@@ -113,6 +126,7 @@ impl Payloads for PayloadsService {
         Ok(Response::new(v1::UpdatePayloadResponse {
             position: self.position(),
             services,
+            warnings,
         }))
     }
 

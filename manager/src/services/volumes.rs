@@ -3,6 +3,7 @@
 mod list;
 mod mirrors;
 mod restore;
+mod trash;
 
 use super::{control::write::parse_request_id, refusal_status, write_error_status};
 use crate::{
@@ -327,6 +328,24 @@ impl Volumes for VolumesService {
             record(&mut response, (group.volumes.keys(), &group.hostname), result)?;
         }
         Ok(Response::new(response))
+    }
+
+    async fn list_deleted_volumes(
+        &self,
+        request: Request<v1::ListDeletedVolumesRequest>,
+    ) -> RpcResult<v1::ListDeletedVolumesResponse> {
+        Ok(Response::new(
+            self.list_trash(&CallScope::of(&request), None).await,
+        ))
+    }
+
+    async fn undelete_volumes(
+        &self,
+        request: Request<v1::UndeleteVolumesRequest>,
+    ) -> RpcResult<v1::UndeleteVolumesResponse> {
+        self.undelete(&CallScope::of(&request), request.get_ref())
+            .await
+            .map(Response::new)
     }
 
     async fn move_volumes(

@@ -5,10 +5,8 @@
 use crate::{
     calls::{App, Call, served},
     error::ApiError,
-    images::transfer::login_for,
     request::Request,
     response::{HttpResponse, json},
-    shoald::request_id,
     system::go_arch,
 };
 use serde_json::json;
@@ -26,18 +24,14 @@ async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
     crate::implicit_cluster::ensure(&app).await?;
     // The managers query the registry, so they need the client's credentials.
-    if let Some(login) = login_for(request.login(), &reference) {
-        let rpc = v1::KeepLoginRequest {
-            login: Some(login),
-            services: Vec::new(),
-            request_id: request_id(),
-        };
-        app.shoald.images().keep_login(rpc).await?;
-    }
+    let credential = request.login().unwrap_or_default();
     let response = app
         .shoald
         .control()
-        .resolve_image(v1::ResolveImageRequest { reference })
+        .resolve_image(v1::ResolveImageRequest {
+            reference,
+            credential,
+        })
         .await?;
     let digest = response.into_inner().digest;
     Ok(json(&json!({

@@ -112,6 +112,7 @@ impl Roles {
                 Some(problem) => warnings.push(format!("image {} was not restored: {problem}", image.digest)),
             }
         }
+        warnings.extend(backup.restore_project_files().await);
         crash::reached("restore.3-images-loaded");
         let identity = Identity {
             membership: Membership {

@@ -161,6 +161,7 @@ impl StageBuilder<'_> {
             uid: *uid,
             gid: *gid,
             mode: *mode,
+            is_public: false,
         });
         contents.push(content.clone());
         Ok(true)

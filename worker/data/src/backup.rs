@@ -25,7 +25,7 @@ use crate::{
 use copies::Copies;
 use rustic_core::{BackupOptions, Id, jiff::Timestamp, repofile::SnapshotFile};
 use shoal_core::model::{Backup, syntax::backup::Excludes};
-use shoal_data_protocol::{BackupJob, BackupSource, Command, Event};
+use shoal_data_protocol::{BackupJob, BackupSource};
 use source::{Content, Source};
 use std::{collections::HashSet, sync::Arc};
 
@@ -49,8 +49,7 @@ pub(crate) fn run(job: &BackupJob, control: &Control) -> Result<Vec<Backup>> {
         control.quiesce(tree::converge(|| round(Phase::Live))?)?;
         time = Timestamp::now();
         round(Phase::Quiesced)?;
-        control.emit(Event::Captured);
-        control.expect(Command::Commit)?;
+        control.await_commit()?;
     } else {
         round(Phase::Live)?;
     }
@@ -59,6 +58,10 @@ pub(crate) fn run(job: &BackupJob, control: &Control) -> Result<Vec<Backup>> {
         .zip(drafts)
         .map(|(volume, draft)| volume.complete(draft, time));
     let snapshots = snapshots.collect::<Result<Vec<_>>>()?;
+    // A live backup has no last pass, so it reads the files until here.
+    if !job.consistent {
+        control.await_commit()?;
+    }
     // Publish no snapshot before all are complete.
     let volumes = volumes.iter().zip(snapshots);
     volumes

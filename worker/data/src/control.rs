@@ -6,7 +6,7 @@
 use crate::{
     damage,
     error::{Error, Result},
-    progress,
+    progress, space,
 };
 use serde::de::DeserializeOwned;
 use shoal_data_protocol::{Command, Event, Job, MAX_LINE_BYTES, Outcome};
@@ -14,6 +14,7 @@ use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
     os::{fd::AsFd as _, unix::net::UnixStream},
     panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
     process::ExitCode,
     sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     thread,
@@ -94,8 +95,29 @@ impl Control {
         self.expect(Command::Quiesced)
     }
 
+    /// Emits [`Event::Captured`] and waits until the caller accepts the backup.
+    pub(crate) fn await_commit(&self) -> Result<()> {
+        self.emit(Event::Captured);
+        self.expect(Command::Commit)
+    }
+
+    /// Fails if a whole copy of this size is certain not to fit, even after the caller has freed what it can.
+    pub(crate) fn claim_room(&self, dir: &Path, bytes: u64) -> Result<()> {
+        match space::require_for_copy(dir, bytes) {
+            Err(Error::NoRoom { needed, .. }) => {
+                self.emit(Event::NeedsRoom {
+                    dir: dir.to_owned(),
+                    bytes: needed.saturating_mul(1_000_000),
+                });
+                self.expect(Command::Proceed)?;
+                space::require_for_copy(dir, bytes)
+            }
+            result => result,
+        }
+    }
+
     /// Waits for the next command, and fails if it is another one.
-    pub(crate) fn expect(&self, command: Command) -> Result<()> {
+    fn expect(&self, command: Command) -> Result<()> {
         (self.commands.recv() == Ok(command))
             .then_some(())
             .ok_or(Error::Cancelled)

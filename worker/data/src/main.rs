@@ -87,7 +87,7 @@ fn run(job: Job, control: &Control) -> Result<Outcome> {
             target,
             path,
         } => {
-            let description = restore::run(&repository, &backup, path.as_ref(), &target)
+            let description = restore::run(&repository, &backup, path.as_ref(), &target, control)
                 .map_err(|error| damage::record(&repository, error))?;
             return Ok(Outcome::Restored { description });
         }
@@ -114,7 +114,7 @@ fn run(job: Job, control: &Control) -> Result<Outcome> {
             read_percent,
         } => check::run(&repository, read_percent).map_err(|error| damage::record(&repository, error))?,
         Job::Send { dirs } => transfer::send(&dirs, control)?,
-        Job::Receive { dirs } => transfer::receive(&dirs)?,
+        Job::Receive { dirs } => transfer::receive(&dirs, control)?,
     }
     Ok(Outcome::Empty)
 }

@@ -3,13 +3,14 @@
 //! Entries are created in the order of the snapshot. Their content follows in batches that are sorted by pack, so
 //! that few requests are needed and memory does not grow with the size of the backup.
 
+use crate::control::Control;
 use crate::{
     cipher::{self, Cipher},
     damage,
     error::{Error, FileContext as _, Result},
     progress, repair,
     repository::{Indexed, Repository},
-    snapshot, space,
+    snapshot,
     survey::Survey,
     tree::{Attributes, BLOCK_BYTES, Kind, Writer},
 };
@@ -43,7 +44,13 @@ const DISK_BLOCK_BYTES: u64 = 4096;
 
 /// Restores the path `only`, which is empty for everything, and returns the backup's description. After a failure,
 /// `target` does not exist.
-pub(crate) fn run(spec: &model::Repository, backup: &str, only: &Path, target: &Path) -> Result<String> {
+pub(crate) fn run(
+    spec: &model::Repository,
+    backup: &str,
+    only: &Path,
+    target: &Path,
+    control: &Control,
+) -> Result<String> {
     let repository = Repository::existing(spec)?;
     let snapshot = repository.snapshot(backup)?;
     let mut measured = measure(&repository, &snapshot, only);
@@ -68,7 +75,8 @@ pub(crate) fn run(spec: &model::Repository, backup: &str, only: &Path, target: &
         directories: Vec::new(),
         links: HashMap::new(),
     };
-    space::require_for_copy(target, room)
+    control
+        .claim_room(target, room)
         .and_then(|()| restore.run(&snapshot, only))
         .inspect_err(|_| writer.discard())?;
     Ok(snapshot.description.unwrap_or_default())

@@ -2,7 +2,7 @@
 //!
 //! Limits apply to silence, never to the total time, so uploads and streams may last indefinitely.
 
-use crate::{control::Proxy, lock};
+use crate::{control::Proxy, lock, peer::Peer};
 use http::HeaderValue;
 use std::{
     net::IpAddr,
@@ -26,6 +26,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Client {
     pub(crate) proxy: Arc<Proxy>,
+    pub(crate) peer: Peer,
     pub(crate) address: IpAddr,
     pub(crate) address_text: HeaderValue,
     pub(crate) is_tls: bool,
@@ -49,7 +50,7 @@ pub(crate) struct Deadline(Mutex<Instant>);
 impl Client {
     pub(crate) fn new(
         proxy: Arc<Proxy>,
-        address: IpAddr,
+        (peer, address): (Peer, IpAddr),
         is_tls: bool,
         permit: OwnedSemaphorePermit,
     ) -> Self {
@@ -57,6 +58,7 @@ impl Client {
         Self {
             closing: proxy.closing(),
             proxy,
+            peer,
             address,
             address_text: address.to_string().try_into().expect("an address is ASCII"),
             is_tls,

@@ -24,6 +24,10 @@ use shoal_core::{
 use std::{borrow::Cow, convert::Infallible, ops::ControlFlow, sync::Arc};
 
 const BAD_URL: Refusal = Refusal(StatusCode::BAD_REQUEST, "the URL is invalid");
+const NOT_LOCAL: Refusal = Refusal(
+    StatusCode::FORBIDDEN,
+    "a route for localhost answers only its own machine",
+);
 const NO_AUTHENTICATION: Refusal = Refusal(
     StatusCode::SERVICE_UNAVAILABLE,
     "the route's authentication is not available",
@@ -132,6 +136,10 @@ fn find_target(
         return Ok(ControlFlow::Break(text_response(StatusCode::OK, answer)));
     }
     let route = Arc::clone(path::select(site, head.uri.path())?);
+    // Anyone can send such a name, while its users rely on it being private.
+    if route.spec.is_local() && !exchange.client.peer.is_local(origin.address) {
+        return Err(NOT_LOCAL);
+    }
     exchange.set_route(&route);
     if !origin.is_https && route.spec.requires_https() {
         // A client that has reached another port through port 80 is behind something that maps 443 too.

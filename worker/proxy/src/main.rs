@@ -20,6 +20,7 @@ mod limits;
 mod metrics;
 mod pages;
 mod path;
+mod peer;
 mod pool;
 mod proxy_protocol;
 mod server;

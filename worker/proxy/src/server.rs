@@ -3,7 +3,9 @@
 use crate::{
     client::{Client, FIRST_REQUEST_TIMEOUT},
     control::Proxy,
-    handler, proxy_protocol, tls,
+    handler,
+    peer::Peer,
+    proxy_protocol, tls,
 };
 use hyper::{
     server::conn::{http1, http2},
@@ -107,8 +109,14 @@ async fn accept(
                                 .await
                                 .ok()??;
                     }
+                    let peer = Peer::new(peer.ip(), stream.local_addr().ok().map(|own| own.ip()));
                     negotiate(
-                        Arc::new(Client::new(proxy, address, had_tls || acceptor.is_some(), permit)),
+                        Arc::new(Client::new(
+                            proxy,
+                            (peer, address),
+                            had_tls || acceptor.is_some(),
+                            permit,
+                        )),
                         stream,
                         acceptor,
                     )

@@ -14,15 +14,18 @@ mod tests;
 use crate::local::is_anonymous;
 use crate::tasks::assignment::AssignedTask;
 use directory::Unmarkable;
+pub(super) use directory::has_files;
 use rules::{Ledger, Location};
 use shoal_agent_runtime::Runtime;
-use shoal_agent_runtime::volumes::{Volume, VolumeError, Volumes};
+use shoal_agent_runtime::volumes::{Volume, Volumes};
 use shoal_core::data::volumes::{identity, noun};
 use shoal_core::error_chain;
-use shoal_core::model::{DataId, DataName, DataRecord, MountSource, RestartCondition, VolumeDriver};
+use shoal_core::model::{
+    DataId, DataName, DataRecord, MountSource, RestartCondition, VolumeDriver, VolumeSlot,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LedgerError {
@@ -99,7 +102,12 @@ impl DataLedger {
 
     /// Fails unless the task would get all its recorded data.
     pub(crate) async fn admit(&self, task: &AssignedTask) -> Result<(), LedgerError> {
-        for (mounted, options, _) in named_mounts(task) {
+        let anonymous = task
+            .data
+            .keys()
+            .filter(|name| VolumeSlot::of_volume(name).is_some());
+        let anonymous = Vec::from_iter(anonymous.map(|name| (name.as_str(), None, true)));
+        for (mounted, options, _) in named_mounts(task).into_iter().chain(anonymous) {
             for name in identity::enclosing(mounted) {
                 let expected = task.data.get(name).cloned();
                 let mut location = self.locate(name).await;
@@ -197,33 +205,34 @@ impl DataLedger {
             .await
     }
 
-    /// Removes a volume like `Volumes::destroy`, and releases its identity even if the caller is cancelled.
-    pub(crate) async fn remove_volume(
-        &self,
-        name: &str,
-        users: &[String],
-        force: bool,
-    ) -> Result<(), VolumeError> {
-        let this = self.clone();
+    /// Returns whether the volume or folder has an identity, or may have one. Blocks briefly.
+    pub(crate) fn has_identity(&self, name: &str) -> bool {
+        self.ledger.is_data(name).unwrap_or(true)
+    }
+
+    pub(crate) async fn record_of(&self, name: &str) -> Option<DataRecord> {
         let name = name.to_owned();
-        let users = users.to_vec();
-        let removal = tokio::spawn(async move {
-            this.volumes.destroy(&name, &users, force).await?;
-            if let Err(error) = this.release(&name).await {
-                tracing::warn!(
-                    name,
-                    error = error_chain(&error),
-                    "a removed volume will count as missing"
-                );
-            }
-            Ok(())
-        });
-        removal.await.unwrap_or(Err(VolumeError::Stopped))
+        self.run(move |ledger| Ok(ledger.record_of(&name)?)).await.ok()?
+    }
+
+    /// Records the folder in which `find` recognises a database, given the data's directory.
+    pub(crate) async fn note_database(&self, name: &str, find: fn(&Path) -> Option<String>) {
+        let location = self.locate(name).await;
+        if let Ok(true) = self
+            .run(move |ledger| Ok(ledger.note_database(&location, find)?))
+            .await
+        {
+            self.volumes.notify_change();
+        }
     }
 
     /// Records those of `volumes` that are new, and returns the state of all data on local disks.
     pub(crate) async fn survey(&self, volumes: &[Volume]) -> Result<DataSurvey, LedgerError> {
-        let locations: Vec<_> = volumes.iter().map(Location::of_volume).collect();
+        // A replica's anonymous volume becomes data only when it is written to.
+        let named = volumes
+            .iter()
+            .filter(|volume| VolumeSlot::of_volume(&volume.name).is_none());
+        let locations: Vec<_> = named.map(Location::of_volume).collect();
         self.run(move |ledger| Ok(ledger.survey(&locations)?)).await
     }
 
@@ -260,7 +269,8 @@ type VolumeOptions = BTreeMap<String, String>;
 impl Location {
     fn of_volume(volume: &Volume) -> Self {
         let mut location = Self::new(&volume.name).with_options(&volume.options);
-        location.is_exempt |= volume.is_plugin() || is_anonymous(volume);
+        location.is_exempt |=
+            volume.is_plugin() || (is_anonymous(volume) && VolumeSlot::of_volume(&volume.name).is_none());
         location
     }
 
@@ -278,6 +288,7 @@ impl Location {
 pub(crate) fn mounts_data(task: &AssignedTask, name: &str) -> bool {
     let mut mounted = named_mounts(task).into_iter();
     mounted.any(|(mounted, ..)| identity::enclosing(mounted).any(|it| it == name))
+        || VolumeSlot::of_volume(name) == Some(VolumeSlot::new(&task.service_name, &task.slot))
 }
 
 /// Returns the name or path of each mount, the volume options that it sets, and whether it is writable.

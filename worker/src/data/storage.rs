@@ -6,6 +6,7 @@
 use crate::data::host_paths::{self, HostPaths};
 use crate::data::ledger::DataLedger;
 use crate::data::project_files::ProjectFiles;
+use crate::data::{anonymous::AnonymousVolumes, databases, trash::Trash};
 use crate::images::image_fetch::ImageFetcher;
 use crate::images::image_gc::{ImageLimits, RoomRequests, run_image_gc};
 use crate::images::image_server::ImageServer;
@@ -102,6 +103,7 @@ impl Storage {
         board: &Arc<Board>,
         stored: &StoredState,
         limits: ImageLimits,
+        description: &watch::Sender<NodeDescription>,
     ) -> DiskMaintenance {
         let (report, problem) = watch::channel(None);
         let in_use = stored
@@ -119,8 +121,15 @@ impl Storage {
         let space = run_image_gc(runtime.clone(), needs, limits, report, self.room.clone());
         let adoption = crate::data::volumes::record_running(runtime, stored);
         let expiry = crate::data::volumes::remove_expired(runtime.clone());
+        let trash = Trash::new(runtime).maintain(self.needs.clone(), self.room.clone());
+        let anonymous = AnonymousVolumes::new(runtime).watch();
+        let databases = databases::watch(runtime.clone(), Arc::clone(board), description.subscribe());
+        let volumes =
+            crate::data::volumes::watch_volumes(runtime.clone(), self.needs.clone(), description.clone());
         let all = async move {
-            tokio::join!(adoption, paths, files, space, expiry);
+            tokio::join!(
+                adoption, paths, files, space, expiry, trash, anonymous, databases, volumes
+            );
         };
         (problem, Box::pin(all))
     }

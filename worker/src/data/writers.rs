@@ -9,7 +9,7 @@ use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::Failure;
 use shoal_agent_runtime::{ContainerId, WritableMount};
 use shoal_core::data::volumes::{self, writers::Writer};
-use shoal_core::model::{DesiredState, TaskId};
+use shoal_core::model::{DesiredState, TaskId, VolumeSlot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -141,7 +141,9 @@ impl GateState {
                 Some((other, _)) if other != *id => self.tasks.get(&other),
                 _ => None,
             };
-            let may_conflict = task.is_none_or(|task| candidate.may_conflict_with(&task.writer));
+            let may_conflict = task.is_none_or(|task| {
+                candidate.may_conflict_with(&task.writer) || candidate.has_slot_of(&task.writer)
+            });
             (may_conflict && claim != Some(request)).then(|| Rival {
                 container,
                 task: task.cloned(),
@@ -173,11 +175,13 @@ impl Rival {
     fn conflicts(&self, mount: &WritableMount, candidate: &Writer, wanted: &WritableMount) -> bool {
         let target = mount.target.to_string_lossy();
         let wanted_target = wanted.target.to_string_lossy();
+        let is_anonymous = VolumeSlot::of_volume(&wanted.source.to_string_lossy()).is_some();
         mount.overlaps(wanted)
-            && self
-                .task
-                .as_ref()
-                .is_none_or(|task| candidate.conflicts_with(&wanted_target, &task.writer, &target))
+            && self.task.as_ref().is_none_or(|task| {
+                // No spec declares that two tasks share a replica's anonymous volume.
+                (is_anonymous && candidate.has_slot_of(&task.writer))
+                    || candidate.conflicts_with(&wanted_target, &task.writer, &target)
+            })
     }
 
     fn describe(&self, mount: &WritableMount) -> WriterObstacle {

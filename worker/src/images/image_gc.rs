@@ -97,14 +97,19 @@ impl RoomRequests {
             Err(error) if is_disk_full(&error) => {}
             result => return result,
         }
+        self.collect().await;
+        fetch().await
+    }
+
+    /// Removes all unused images that can be fetched again.
+    pub(crate) async fn collect(&self) {
         let done = self.done.notified();
         self.wanted.notify_one();
         done.await;
-        fetch().await
     }
 }
 
-fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
+pub(crate) fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
     error
         .downcast_ref::<io::Error>()
         .is_some_and(|it| it.kind() == io::ErrorKind::StorageFull)

@@ -43,6 +43,7 @@ impl LocalService {
             }
             let request = v1::VolumeRemoveRequest {
                 name: record.id,
+                now: true,
                 ..v1::VolumeRemoveRequest::default()
             };
             // The removal fails for a cache that a step is using.

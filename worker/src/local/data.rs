@@ -10,11 +10,13 @@ mod registry;
 mod sources;
 mod staging;
 mod transfer;
+mod trash;
 
 pub(super) use archive::ExportStream;
 pub(crate) use registry::DataJobs;
 
 use super::{LocalService, WorkerView};
+use crate::data::trash::Trash;
 use futures::{StreamExt as _, stream::BoxStream};
 use shoal_agent_runtime::Runtime;
 use shoal_api::convert::{Details, status};
@@ -24,7 +26,7 @@ use shoal_api::v1::{
 };
 use shoal_core::error_chain;
 use shoal_core::model::{Backup, Repository};
-use shoal_data_protocol::{DataProcess, Event, Job, Outcome, STALL_TIMEOUT, STALL_WARNING};
+use shoal_data_protocol::{Command, DataProcess, Event, Job, Outcome, STALL_TIMEOUT, STALL_WARNING};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -128,6 +130,8 @@ impl DataJob {
             Action::Receive(_) => self.receive(requests).await?,
             Action::Install(install) => self.install(install.time).await?,
             Action::Discard(_) => self.discard().await?,
+            Action::Undelete(_) => self.undelete().await?,
+            Action::Delete(_) => self.delete().await?,
             Action::SetAside(job) => self.set_aside(job.reason()).await?,
             Action::Measure(_) => result.sizes = self.unless_cancelled(self.measure()).await?,
             Action::Init(_) => drop(self.maintain(|repository, _| Job::Init { repository }).await?),
@@ -214,11 +218,15 @@ impl DataJob {
         }
     }
 
-    /// Returns the next event of `shoal-data` other than progress.
+    /// Returns the next event of `shoal-data` other than progress, and lets it have the space of the trash.
     async fn next_event(&self, process: &mut DataProcess) -> JobResult<Event> {
         loop {
             match self.next_unless_stalled(process).await? {
                 Event::Progress { done, total } => self.report_progress(done, total, false),
+                Event::NeedsRoom { dir, bytes } => {
+                    Trash::new(&self.runtime).make_room(&dir, bytes).await;
+                    process.send(Command::Proceed).await?;
+                }
                 event => return Ok(event),
             }
         }

@@ -122,6 +122,12 @@ impl LocalService {
         let images = images.map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let volumes = self.list_volumes().await?.volumes;
         let mut response = v1::DiskUsageResponse {
+            deleted_volumes: crate::data::trash::Trash::new(&self.runtime)
+                .list(true)
+                .await
+                .into_iter()
+                .map(Into::into)
+                .collect(),
             images_bytes: images.bytes,
             images_reclaimable_bytes: images.reclaimable,
             containers: self.containers_usage(&volumes).await?,

@@ -85,6 +85,7 @@ impl NodeEvents {
             let action = match change {
                 VolumeChange::Created => "create",
                 VolumeChange::Removed => "destroy",
+                VolumeChange::Evicted => "evict",
             };
             observer.record("volume", action, name, &[("driver", driver)]);
         });

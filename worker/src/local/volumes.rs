@@ -5,14 +5,14 @@
 
 use super::{LocalService, error_status};
 use crate::clock;
-use crate::data::ledger::DataLedger;
+use crate::data::trash::{Deletion, Fate, Trash};
 use crate::tasks::assignment::AssignedTask;
 use shoal_agent_runtime::plugins::{PluginError, plugin_name};
 use shoal_agent_runtime::volumes::{Volume, VolumeError, VolumeSpec};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode};
 use shoal_core::error_chain;
-use shoal_core::model::{MountSource, service_of_container};
+use shoal_core::model::{MountSource, VolumeSlot, service_of_container};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 
@@ -65,7 +65,11 @@ impl LocalService {
         let users = self.users().await?;
         let listed = self.runtime.volumes().list().await;
         let listed = listed.map_err(|error| to_status(&error))?;
-        let volumes = listed.into_iter().map(|volume| volume_to_proto(volume, &users));
+        let trash = Trash::new(&self.runtime);
+        let volumes = listed.into_iter().map(|volume| v1::Volume {
+            is_recoverable: trash.obstacle(&volume).is_none(),
+            ..volume_to_proto(volume, &users)
+        });
         Ok(v1::VolumeListResponse {
             volumes: volumes.collect(),
         })
@@ -87,13 +91,16 @@ impl LocalService {
             .map(|need| need.name)
             .collect();
         unused.retain(|volume| !needed.contains(&volume.name));
+        let (deletion, mut outcome) = self.begin_deletion(Deletion::default()).await;
         for volume in unused {
             let volumes = self.runtime.volumes();
             let bytes = volumes.disk_usage(&volume.name).await.unwrap_or_default();
             let users = self.users().await?.remove(&volume.name).unwrap_or_default();
-            match self.remove_even_if_kept(&volume.name, &users, false).await {
-                Ok(()) => {
-                    pruned.reclaimed_bytes += bytes;
+            match self.remove_even_if_kept(&volume.name, users, deletion).await {
+                Ok(fate) => {
+                    // The space of a volume in the trash is not free yet.
+                    pruned.reclaimed_bytes += if fate == Fate::Gone { bytes } else { 0 };
+                    add_fate(&mut outcome, &volume.name, fate);
                     pruned.removed.push(volume.name);
                 }
                 Err(error) => tracing::warn!(
@@ -103,6 +110,7 @@ impl LocalService {
                 ),
             }
         }
+        pruned.deletion = Some(outcome);
         Ok(pruned)
     }
 
@@ -122,14 +130,34 @@ impl LocalService {
             // A task may have arrived during the call to the manager.
             users = self.users().await?.remove(&request.name).unwrap_or_default();
         }
-        match self
-            .remove_even_if_kept(&request.name, &users, request.force)
-            .await
-        {
-            Ok(()) => Ok(v1::VolumeRemoveResponse {}),
-            Err(VolumeError::NotFound { .. }) if request.force => Ok(v1::VolumeRemoveResponse {}),
-            Err(error) => Err(to_status(&error)),
+        let requested = Deletion {
+            force: request.force,
+            now: request.now,
+        };
+        let (deletion, mut outcome) = self.begin_deletion(requested).await;
+        let is_purged = users.is_empty() && request.now && self.purge(&request.name).await?;
+        match self.remove_even_if_kept(&request.name, users, deletion).await {
+            Ok(fate) => add_fate(&mut outcome, &request.name, fate),
+            Err(VolumeError::NotFound { .. }) if request.force || is_purged => {}
+            Err(error) => return Err(to_status(&error)),
         }
+        Ok(v1::VolumeRemoveResponse {
+            deletion: Some(outcome),
+        })
+    }
+
+    /// Returns how to delete volumes under the cluster's settings, and the start of the report.
+    async fn begin_deletion(&self, requested: Deletion) -> (Deletion, v1::Deletion) {
+        let period = self.trash_period().await;
+        let deletion = Deletion {
+            now: requested.now || period.is_zero(),
+            ..requested
+        };
+        let outcome = v1::Deletion {
+            period_ns: u64::try_from(period.as_nanos()).unwrap_or(u64::MAX),
+            ..v1::Deletion::default()
+        };
+        (deletion, outcome)
     }
 
     pub(super) async fn keep_volume(
@@ -144,9 +172,9 @@ impl LocalService {
     async fn remove_even_if_kept(
         &self,
         name: &str,
-        users: &[String],
-        force: bool,
-    ) -> Result<(), VolumeError> {
+        users: Vec<String>,
+        deletion: Deletion,
+    ) -> Result<Fate, VolumeError> {
         if self
             .worker
             .borrow()
@@ -157,12 +185,14 @@ impl LocalService {
                 name: name.to_owned(),
             });
         }
-        if users.is_empty() {
-            self.runtime.volumes().set_kept(name, false).await?;
+        if !users.is_empty() && self.runtime.volumes().directory(name).exists() {
+            return Err(VolumeError::InUse {
+                name: name.to_owned(),
+                containers: users,
+            });
         }
-        DataLedger::new(&self.runtime)
-            .remove_volume(name, users, force)
-            .await
+        self.runtime.volumes().set_kept(name, false).await?;
+        Trash::new(&self.runtime).delete(name, deletion).await
     }
 
     /// Returns the users of each volume: unfinished tasks that mount it by name, with or without a container,
@@ -191,6 +221,14 @@ impl LocalService {
     }
 }
 
+fn add_fate(outcome: &mut v1::Deletion, name: &str, fate: Fate) {
+    match fate {
+        Fate::Kept => outcome.kept.push(name.to_owned()),
+        Fate::Lost(reason) => drop(outcome.lost.insert(name.to_owned(), reason.to_owned())),
+        Fate::Gone => {}
+    }
+}
+
 fn named_volumes(task: &AssignedTask) -> impl Iterator<Item = String> {
     let mounts = task.spec.container.mounts.iter();
     mounts.filter_map(|mount| match &mount.source {
@@ -207,6 +245,7 @@ fn volume_to_proto(volume: Volume, users: &BTreeMap<String, Vec<String>>) -> v1:
         path: volume.mountpoint.display().to_string(),
         created_at: clock::parse_wall(&volume.created_at).0,
         global: volume.scope == "global",
+        is_recoverable: false,
         name: volume.name,
         driver: volume.driver,
         labels: volume.labels.into_iter().collect(),
@@ -215,7 +254,7 @@ fn volume_to_proto(volume: Volume, users: &BTreeMap<String, Vec<String>>) -> v1:
     }
 }
 
-fn to_status(error: &VolumeError) -> Status {
+pub(super) fn to_status(error: &VolumeError) -> Status {
     let code = match error {
         VolumeError::Name { .. } | VolumeError::Options { .. } => ErrorCode::Invalid,
         VolumeError::Plugin {
@@ -245,15 +284,20 @@ fn should_prune(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
         && !request.without_labels.iter().any(has)
 }
 
-/// Returns whether a volume is anonymous: it has Docker's label for that, or its name is `<container
-/// ID>-<suffix>`, which a user would not choose by accident.
+/// Returns whether a volume is anonymous: it has Docker's label for that, or a name that a user would not choose by accident.
 pub(crate) fn is_anonymous(volume: &Volume) -> bool {
-    let of_container = volume.name.rsplit_once('-');
+    is_of_container(&volume.name)
+        || volume.labels.contains_key(ANONYMOUS_LABEL)
+        || VolumeSlot::of_volume(&volume.name).is_some()
+}
+
+/// Returns whether a volume's name is `<container ID>-<suffix>`.
+pub(crate) fn is_of_container(name: &str) -> bool {
     let is_container =
         |id: &str| crate::tasks::name::parse_container_id(id).is_some() || service_of_container(id).is_some();
-    of_container.is_some_and(|(container, _)| is_container(container))
-        || volume.labels.contains_key(ANONYMOUS_LABEL)
-        || shoal_core::model::kept_files::service_of_volume(&volume.name).is_some()
+    name.rsplit_once('-')
+        .is_some_and(|(container, _)| is_container(container))
+        || shoal_core::model::kept_files::service_of_volume(name).is_some()
 }
 
 #[cfg(test)]

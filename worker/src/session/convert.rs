@@ -44,6 +44,8 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         legacy_container_id: matches!(reported, Some((_, _, ContainerIdFormat::Legacy))),
         mac_addresses: chosen.collect(),
         writer_limits: assignment.writer_limits,
+        keeps_anonymous_volumes: assignment.keeps_anonymous_volumes,
+        payloads: assignment.payloads,
         id: task.id,
         service: task.service,
         revision: task.revision,
@@ -80,6 +82,7 @@ pub(crate) fn report(posted: &PostedReport) -> TaskReport {
         pid: report.pid,
         reason: report.reason,
         oom_kills: posted.oom_kills,
+        has_anonymous_volumes: report.has_anonymous_volumes,
         // The managers fill in `at` and `started`.
         at: Timestamp::ZERO,
         started: None,

@@ -53,6 +53,12 @@ impl ClusterNeeds {
         Ok(self.check(request).await?.volumes)
     }
 
+    /// Returns how long the node keeps a deleted volume, unless the manager does not say.
+    pub(crate) async fn trash_period(&self) -> Result<Option<Duration>, NeedsError> {
+        let response = self.check(v1::NeedsRequest::default()).await?;
+        Ok(response.trash_period_ns.map(Duration::from_nanos))
+    }
+
     /// Returns the needed images by manifest digest. Services do not need those of `pulled` that their registry
     /// still has.
     pub(crate) async fn images(

@@ -9,8 +9,8 @@ use shoal_core::data::volumes::writers::WriterLimits;
 use shoal_core::model::task_labels::CONTAINER_NAME_LABEL;
 use shoal_core::model::{
     Attachment, ContainerIdFormat, DataId, DesiredState, Labels, LiveLimits, MacAddress, NetworkId,
-    NetworkMode, NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
-    kept_files,
+    NetworkMode, NetworkUse, PayloadKey, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState,
+    container_id, kept_files,
 };
 use shoal_core::plan::dispatcher::TablesDiff;
 use shoal_core::{model::ServiceLifecycle, store::format::labels::Labelled};
@@ -56,6 +56,12 @@ pub struct AssignedTask {
     pub data: BTreeMap<String, DataId>,
     #[serde(default)]
     pub writer_limits: WriterLimits,
+    /// Whether the task's anonymous volumes belong to its replica.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_anonymous_volumes: bool,
+    /// The versions of the task's secrets and configs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub payloads: Vec<PayloadKey>,
     /// Whether the task's container IDs use the legacy format. True if an earlier release received the task.
     /// Those releases did not store this field, so it defaults to true.
     #[serde(default = "stored_by_earlier_release")]
@@ -389,6 +395,7 @@ impl AssignmentSet {
 /// neither its name nor its standalone flag, but its remaining tasks still need both.
 fn carry_over(task: &mut AssignedTask, old: &AssignedTask) {
     task.own |= old.own;
+    task.keeps_anonymous_volumes |= old.keeps_anonymous_volumes;
     task.legacy_container_id = old.legacy_container_id;
     if task.service_name.is_empty() {
         task.service_name.clone_from(&old.service_name);

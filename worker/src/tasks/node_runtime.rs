@@ -4,15 +4,18 @@
 //! Called by task runners. Lifecycle decisions are made by `TaskMachine`.
 
 use crate::clock;
+use crate::data::anonymous::AnonymousVolumes;
 use crate::data::host_paths::MountWait;
 use crate::data::ledger::DataLedger;
 use crate::data::storage::Storage;
+use crate::data::trash::{Deletion, Trash};
 use crate::images::image_fetch::ImageFetcher;
 use crate::network::ports;
 use crate::tasks::assignment::AssignedTask;
 use crate::tasks::docker_socket::DockerSocket;
 use crate::tasks::health::{HealthPlan, OUTPUT_LIMIT, ProbeResult};
 use crate::tasks::hooks::HookResult;
+use crate::tasks::masking;
 use crate::tasks::payloads::{self, PayloadCache, PayloadError};
 use crate::tasks::runtime::TaskRuntime;
 use crate::tasks::task::{ExistingContainer, Failure, ImageFacts, StartedProcess};
@@ -32,6 +35,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use zeroize::Zeroizing;
 
 /// How long to keep reading after a probe or hook exits. Output may arrive late, but child processes could
 /// hold the pipe open forever.
@@ -184,18 +188,21 @@ impl NodeRuntime {
         let declared = translate::image_volumes(id, task, &config.volumes).into_iter();
         let mut volumes = translate::anonymous_volumes(id, task);
         volumes.extend(declared.map(|volume| volume.source));
+        volumes.retain(|name| translate::is_anonymous_of(id, name));
         Some(volumes)
     }
 
-    async fn remove_volumes(&self, volumes: Vec<String>) {
+    fn replica_volumes(&self) -> AnonymousVolumes {
+        AnonymousVolumes::new(&self.runtime)
+    }
+
+    async fn remove_volumes(&self, volumes: impl IntoIterator<Item = String>) {
         for volume in volumes {
-            let store = self.runtime.volumes().clone();
-            let is_plugin = store
-                .inspect(&volume)
-                .await
-                .is_ok_and(|volume| volume.is_plugin());
+            let trash = Trash::new(&self.runtime);
+            let found = self.runtime.volumes().inspect(&volume).await;
+            let is_plugin = found.is_ok_and(|volume| volume.is_plugin());
             let removal = async move {
-                if let Err(error) = store.destroy(&volume, &[], false).await {
+                if let Err(error) = trash.delete(&volume, Deletion::default()).await {
                     tracing::debug!(volume, error = %error_chain(&error), "cannot remove an anonymous volume");
                 }
             };
@@ -307,20 +314,33 @@ impl TaskRuntime for NodeRuntime {
             let all = u64::from(self.runtime.facts().cpus) * 1_000_000_000;
             spec.limits.cpu_nanos = spec.limits.cpu_nanos.map(|limit| limit.min(all));
         }
-        if let Some(config) = self.task_image_config(task).await {
-            let declared = translate::image_volumes(&translate::files_id(id, task), task, &config.volumes);
-            spec.mounts.extend(declared);
-        }
+        let config = self.task_image_config(task).await;
+        let declared = config.map(|config| config.volumes).unwrap_or_default();
+        spec.mounts.extend(translate::image_volumes(
+            &translate::files_id(id, task),
+            task,
+            &declared,
+        ));
         if !task.spec.container.cdi.is_empty() {
             let present = self.runtime.cdi_devices().await;
             spec.cdi_devices = translate::cdi_devices(task, &present)?;
         }
+        let volumes = self.replica_volumes();
+        let mounted = volumes.prepare((id, task), &declared).await;
+        let mounted = mounted.map_err(|error| {
+            Failure::new(format!(
+                "cannot prepare an anonymous volume: {}",
+                error_chain(&error)
+            ))
+        })?;
         let placeholder = self.docker.substitute(&mut spec.mounts).await;
         spec.payloads = payloads::files(task);
         let payloads = self.payloads.get(id, task);
         let creating = Box::pin(self.runtime.create_with(spec, payloads.as_deref()));
         let created = self.creations.run(creating).await;
         drop(placeholder);
+        // A creation that fails may have filled the volumes too.
+        volumes.note_use(task, mounted).await;
         if created.is_ok() {
             ledger
                 .record_mounts(task)
@@ -405,6 +425,10 @@ impl TaskRuntime for NodeRuntime {
         let exit = self.runtime.wait(id).await.map_err(|error| to_failure(&error))?;
         // Unmount before the exit is reported, because the replacement may start on another node at once.
         self.runtime.release_plugin_volumes(id).await;
+        // The managers must learn of files that the process wrote as it stopped.
+        self.replica_volumes()
+            .record_written(&self.runtime.volumes_of(id))
+            .await;
         self.docker.release_placeholder(&self.runtime).await;
         self.runtime
             .lost_volume(id)
@@ -413,7 +437,7 @@ impl TaskRuntime for NodeRuntime {
 
     async fn probe(&self, id: &ContainerId, plan: &HealthPlan) -> ProbeResult {
         let began = Instant::now();
-        let mut output = Vec::new();
+        let mut output = Captured::new(&self.runtime, id).await;
         let spec = ExecSpec {
             args: plan.command.clone(),
             env: Vec::new(),
@@ -423,8 +447,11 @@ impl TaskRuntime for NodeRuntime {
             tty: None,
             stdin: false,
         };
-        let run =
-            tokio::time::timeout(plan.timeout, exec_capturing(&self.runtime, id, spec, &mut output)).await;
+        let run = tokio::time::timeout(
+            plan.timeout,
+            exec_capturing(&self.runtime, id, spec, &mut output.bytes),
+        )
+        .await;
         let (exit_code, note) = match run {
             Ok(Ok(code)) => (Some(code), None),
             Ok(Err(ExecError::Command { message, exit_code })) => (Some(exit_code), Some(message)),
@@ -434,7 +461,7 @@ impl TaskRuntime for NodeRuntime {
                 Some(format!("Health check exceeded timeout ({:?})", plan.timeout)),
             ),
         };
-        let mut text = String::from_utf8_lossy(&output).into_owned();
+        let mut text = output.text();
         if let Some(note) = note {
             text = if text.is_empty() {
                 note
@@ -460,6 +487,10 @@ impl TaskRuntime for NodeRuntime {
             Some(task) => self.anonymous_volumes(id, task).await,
             None => None,
         };
+        if let Some(task) = task {
+            self.adopt_volumes(id, task).await;
+        }
+        let mounted = self.runtime.volumes_of(id);
         let removed = self.removals.run(Box::pin(self.runtime.remove(id))).await;
         removed.map_err(|error| to_failure(&error))?;
         self.docker.release_placeholder(&self.runtime).await;
@@ -467,8 +498,23 @@ impl TaskRuntime for NodeRuntime {
             Some(volumes) => volumes,
             None => self.find_anonymous_volumes(id).await,
         };
-        self.remove_volumes(volumes).await;
+        // A replica's volume gets such a name if a successor has needed a fresh one.
+        let demoted = mounted.iter().filter(|name| translate::is_anonymous_of(id, name));
+        self.remove_volumes(BTreeSet::from_iter(volumes.into_iter().chain(demoted.cloned())))
+            .await;
+        self.replica_volumes().settle(&mounted).await;
         Ok(())
+    }
+
+    async fn adopt_volumes(&self, id: &ContainerId, task: &AssignedTask) {
+        if !task.keeps_anonymous_volumes || self.runtime.volumes_of(id).is_empty() {
+            return;
+        }
+        let config = self.task_image_config(task).await;
+        let declared = config.map(|config| config.volumes).unwrap_or_default();
+        if let Err(error) = self.replica_volumes().adopt((id, task), &declared).await {
+            tracing::warn!(container = %id, error = %error_chain(&error), "cannot give an anonymous volume to its replica");
+        }
     }
 
     async fn layers(&self) -> Vec<ContainerId> {
@@ -539,11 +585,11 @@ pub(crate) async fn run_hook(runtime: &Runtime, id: &ContainerId, hook: &Hook) -
         tty: None,
         stdin: false,
     };
-    let mut output = Vec::new();
-    match exec_capturing(runtime, id, spec, &mut output).await {
+    let mut output = Captured::new(runtime, id).await;
+    match exec_capturing(runtime, id, spec, &mut output.bytes).await {
         Ok(code) => HookResult {
             exit_code: Some(code),
-            output: String::from_utf8_lossy(&output).into_owned(),
+            output: output.text(),
         },
         Err(ExecError::Command { message, exit_code }) => HookResult {
             exit_code: Some(exit_code),
@@ -553,6 +599,27 @@ pub(crate) async fn run_hook(runtime: &Runtime, id: &ContainerId, hook: &Hook) -
             exit_code: None,
             output: error_chain(&error),
         },
+    }
+}
+
+/// The output of a probe or hook. It can be read only without the container's secrets.
+struct Captured {
+    bytes: Vec<u8>,
+    secrets: Vec<Zeroizing<Vec<u8>>>,
+}
+
+impl Captured {
+    /// Reads the secrets first, because the container may end with the command.
+    async fn new(runtime: &Runtime, id: &ContainerId) -> Self {
+        Self {
+            bytes: Vec::new(),
+            secrets: runtime.secret_values(id).await,
+        }
+    }
+
+    fn text(&self) -> String {
+        let masked = masking::mask(&self.bytes, &self.secrets, self.bytes.len() >= OUTPUT_LIMIT);
+        String::from_utf8_lossy(&masked).into_owned()
     }
 }
 

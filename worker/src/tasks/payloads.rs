@@ -70,6 +70,7 @@ pub(crate) fn files(task: &AssignedTask) -> Vec<PayloadFile> {
         uid: payload.uid,
         gid: payload.gid,
         mode: payload.mode,
+        is_public: payload.kind == shoal_core::model::PayloadKind::Config,
     });
     file.collect()
 }

@@ -35,6 +35,10 @@ pub trait TaskRuntime: Send + Sync + 'static {
         id: &ContainerId,
         task: &AssignedTask,
     ) -> impl Future<Output = Result<(), PayloadError>> + Send;
+    /// Gives the anonymous volumes of an existing container to the task's replica, if that keeps them now.
+    fn adopt_volumes(&self, _id: &ContainerId, _task: &AssignedTask) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
     /// Releases the task's secrets and configs. Call this once the task will not be restarted.
     fn forget_payloads(&self, task: &TaskId);
     /// Returns the health check, shell and stop signal of the task's image, or the defaults if the image is

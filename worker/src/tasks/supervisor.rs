@@ -195,7 +195,15 @@ impl<R: TaskRuntime> Supervisor<R> {
             self.stop_only(&next, &touched).await;
             return Err(ApplyUpdateError::Disk(error_chain(&error)));
         }
+        let was_kept = |id: &&TaskId| {
+            self.set
+                .tasks
+                .get(*id)
+                .is_none_or(|old| old.keeps_anonymous_volumes)
+        };
+        let adopting = Vec::from_iter(touched.put.iter().filter(|id| !was_kept(id)).cloned());
         staging::commit(&mut self.set, next, &touched);
+        self.adopt_volumes(&adopting).await;
         self.shared
             .writers
             .update(&self.set, touched.put.iter().chain(&touched.removed));

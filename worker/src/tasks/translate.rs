@@ -8,8 +8,8 @@ mod mounts;
 
 pub use limits::limits;
 pub use mounts::{
-    all_mounts, anonymous_volumes, bind_sources_to_create, files_id, image_volumes, is_anonymous_of,
-    plugin_mounts,
+    all_mounts, anonymous_paths, anonymous_volumes, bind_sources_to_create, files_id, image_volumes,
+    is_anonymous_of, plugin_mounts,
 };
 
 use crate::network::has_links;
@@ -236,6 +236,7 @@ pub fn image_facts(config: &ImageConfig) -> ImageFacts {
         health: config.healthcheck.as_ref().map(health_check),
         shell: config.shell.clone().unwrap_or_default(),
         stop_signal: config.stop_signal.parse().ok(),
+        volumes: config.volumes.clone(),
     }
 }
 

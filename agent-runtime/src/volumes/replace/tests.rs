@@ -41,6 +41,7 @@ impl Fixture {
             part: part.map(PathBuf::from),
             replaces,
             is_project: false,
+            kept: Vec::new(),
         };
         let home = volumes.shared.operation_dir("op").unwrap();
         let mut copy = volumes.shared.plan(&home, 0, destination).unwrap();

@@ -15,7 +15,7 @@ use shoal_core::{
     model::{
         AddressPools, Availability, BlockIo, Bytes, CdiDevices, CgroupSettings, Cluster, ClusterId,
         ClusterSpec, ClusterStatus, Completion, ConsoleSize, ContainerLifecycle, ContainerSpec, CpuNanos,
-        DataId, DataRecord, Dependency, DesiredState, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction,
+        DataId, Dependency, DesiredState, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction,
         GenericAmount, GpuChoice, GpuRequest, HealthCheck, HealthTest, Hook, HostPath, IdGen, IpcMode,
         JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource, NetworkMode, NetworkUse,
         Node, NodeCondition, NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeProblemKind, NodeSpec,
@@ -167,6 +167,7 @@ impl ValueGen {
                 dashboard_host: self.text(),
                 default_pids_limit: self.maybe(Self::number),
                 operator_userns: self.flag(),
+                trash_period: self.maybe(Self::duration),
                 is_implicit: self.flag(),
             },
             status: ClusterStatus {
@@ -245,12 +246,9 @@ impl ValueGen {
                 devices: d.list(Self::text),
                 engine_version: d.text(),
                 model_version: d.number_u32(),
-                data: d.map(|d| DataRecord {
-                    id: DataId::mint(&mut d.ids),
-                    missing: d.flag(),
-                    filled: d.flag(),
-                    writers: d.map(Self::number_u32),
-                }),
+                data: d.map(Self::data_record),
+                unlisted_volumes: d.list(Self::number).into_iter().collect(),
+                remote_volumes: d.list(Self::text).into_iter().collect(),
                 released_data: d.list(|d| DataId::mint(&mut d.ids)).into_iter().collect(),
                 conditions: d.conditions(),
                 volume_drivers: d.list(Self::text).into_iter().collect(),
@@ -456,6 +454,7 @@ impl ValueGen {
             lifecycle: ContainerLifecycle {
                 kept_files: self.maybe(Self::text),
                 awaits_client: self.flag(),
+                ephemeral: self.list(|d| format!("/{}", d.number())).into_iter().collect(),
             },
         }
     }
@@ -776,6 +775,7 @@ impl ValueGen {
 
     fn status(&mut self) -> TaskStatus {
         TaskStatus {
+            has_anonymous_volumes: self.flag(),
             state: self.state(),
             attempt: self.number_u32(),
             message: self.text(),
@@ -858,6 +858,7 @@ impl ValueGen {
                 secrets: self.map(Self::stack_payload),
                 configs: self.map(Self::stack_payload),
                 backups: self.stack_backups(),
+                external_volumes: self.list(Self::text).into_iter().collect(),
             },
             revision: self.number(),
             maintenance: self.maybe(|draw| shoal_core::model::Maintenance {
@@ -904,6 +905,7 @@ impl ValueGen {
             standalone: self.flag(),
             data: self.map(|d| DataId::mint(&mut d.ids)),
             awaits_report: self.flag(),
+            keeps_anonymous_volumes: self.flag(),
             writer_limits: shoal_core::data::volumes::writers::WriterLimits {
                 undeclared: self.list(Self::text).into_iter().collect(),
                 is_single: self.flag(),

@@ -41,6 +41,17 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
     if !status.outdated_nodes.is_empty() {
         text += &format!("These nodes still run an older version: {}\n", outdated(&status));
     }
+    if !response.tied_services.is_empty() {
+        let tied = response
+            .tied_services
+            .iter()
+            .map(|(service, node)| format!("{service} on {node}"));
+        text += &format!(
+            "These services have written to an anonymous volume, which now ties them to their node: {}\n\
+             If the files are dispensable, list their path in x-shoal.ephemeral.\n",
+            Vec::from_iter(tied).join(", ")
+        );
+    }
     print(&text)
 }
 

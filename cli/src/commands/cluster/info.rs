@@ -98,6 +98,7 @@ fn cluster_json(response: &v1::GetClusterResponse) -> Result<Value> {
             "LegacyAdmins": settings.legacy_admins,
             "DashboardHost": settings.dashboard_host,
             "DefaultPidsLimit": settings.default_pids_limit.unwrap_or(0),
+            "TrashPeriod": spec.trash_period_ns,
             "OperatorUserns": settings.operator_userns,
             "ExternalCAs": cas,
             "Routing": routing::json(&settings.routing),
@@ -208,6 +209,13 @@ fn cluster_rows(response: &v1::GetClusterResponse) -> Result<Vec<(&'static str, 
         (
             "Operator userns",
             if settings.operator_userns { "private" } else { "" }.to_owned(),
+        ),
+        (
+            "Trash period",
+            settings
+                .trash_period
+                .map(crate::view::trash::describe_period)
+                .unwrap_or_default(),
         ),
         ("Dashboard", settings.dashboard_host.clone()),
     ];

@@ -14,9 +14,11 @@ use crate::{
     connect::Connection,
     output::print,
     response::rpc_error,
+    units::parse_duration,
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
+use std::time::Duration;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "legacy_admins", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca", "backup_to", "backup_every", "backup_keep", "no_backup"]))]
@@ -38,6 +40,9 @@ pub(crate) struct UpdateArgs {
     /// Give the services of operators' stacks private user namespaces, from their next deploy or update on
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", group = "change")]
     operator_userns: Option<bool>,
+    /// How long nodes keep a deleted volume in their trash (7 days in a new cluster, and one day on a laptop)
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, group = "change")]
+    trash_period: Option<Duration>,
     /// Name of the cluster in alerts
     #[arg(long, group = "change")]
     pub(super) name: Option<String>,
@@ -89,6 +94,10 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         spec.dashboard_host = dashboard_host.map(str::to_owned);
         args.settings.apply(&mut spec);
         args.apply_isolation(&mut spec);
+        let trash_period = args
+            .trash_period
+            .map(|period| u64::try_from(period.as_nanos()).unwrap_or(u64::MAX));
+        spec.trash_period_ns = trash_period.or(spec.trash_period_ns);
         spec.backup = args.backup.apply(spec.backup)?;
         let routing = args.routing.apply(
             spec.routing

@@ -59,6 +59,7 @@ pub(super) async fn run<N: PayloadType>(client: &Client, args: UpdateArgs<N>) ->
         Ok(connection.payloads().update_payload(request).await)
     })
     .await?;
+    print_warnings(&response.warnings);
     print(&format!("{}\n", args.reference))?;
     if let Some(message) = update_note(content.is_some(), &users, &response.services) {
         note(&message);

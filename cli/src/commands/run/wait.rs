@@ -216,6 +216,7 @@ mod tests {
             started,
             reason: None,
             oom_kills: 0,
+            has_anonymous_volumes: false,
         };
         assert!(ended(Some(Timestamp(1)), None).has_run());
         assert!(ended(None, Some(7)).has_run());

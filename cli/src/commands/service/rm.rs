@@ -3,6 +3,7 @@
 //! By default it returns before the containers have stopped.
 
 use super::Client;
+use super::print_notes;
 use crate::{
     commands::request_id,
     complete::{Names, names},
@@ -41,7 +42,8 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
         };
         // As in Docker, continue with the other services if one is unknown.
         match connection.control().remove_service(request).await {
-            Ok(_) => {
+            Ok(response) => {
+                print_notes(&response.get_ref().notes);
                 removed.extend(id);
                 print(&format!("{reference}\n"))?;
             }

@@ -306,6 +306,7 @@ async fn skip_builds(
         let has_sources = has_sources(build);
         let request = v1::ResolveImageRequest {
             reference: build.image.clone(),
+            credential: Vec::new(),
         };
         // The deploy itself reports an image that cannot be resolved.
         let resolved = connection.control().resolve_image(request).await;
@@ -326,6 +327,7 @@ async fn skip_builds(
 pub(super) async fn is_shadowed(connection: &Connection, image: &str, digest: &str) -> bool {
     let request = v1::ResolveImageRequest {
         reference: image.to_owned(),
+        credential: Vec::new(),
     };
     let resolved = connection.control().resolve_image(request).await;
     resolved.is_ok_and(|resolved| resolved.get_ref().digest != digest)

@@ -11,12 +11,15 @@ use crate::{
     failure::{Exit, Failures},
     output::note_line,
     response::rpc_error,
-    terminal::confirm_or_require_force,
+    terminal::{confirm_or_require_force, stdin_is_terminal},
 };
 use anyhow::{Context, Result, ensure};
 use shoal_api::v1;
 use shoal_compose::Loaded;
-use shoal_core::model::{MountSource, Service, ServiceSpec, kept_files};
+use shoal_core::model::{
+    MountSource, NodeState, Service, ServiceSpec, VolumeSlot, container_id, is_anonymous_volume_of,
+    kept_files,
+};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -87,7 +90,8 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
             declared_volumes(&loaded, options),
             &kept,
             options.force,
-        )?
+        )
+        .await?
     } else {
         BTreeSet::new()
     };
@@ -127,10 +131,19 @@ pub(super) async fn remove_volumes(
     names: &BTreeSet<String>,
     services: &[Service],
 ) -> Result<()> {
+    // The anonymous volumes of any other service go to the trash with it.
+    let outlasted = || {
+        services
+            .iter()
+            .filter(|service| service.spec.task.container.keeps_files())
+    };
     let is_doomed = |name: &String| {
         names.contains(name)
             || kept_files::service_of_volume(name)
-                .is_some_and(|id| services.iter().any(|service| service.id == id))
+                .is_some_and(|id| outlasted().any(|service| service.id == id))
+            || outlasted().any(|service| is_anonymous_volume_of(&container_id(&service.id), name))
+            || VolumeSlot::of_volume(name)
+                .is_some_and(|slot| outlasted().any(|service| service.spec.name == slot.service))
     };
     let mut failures = Failures::default();
     for node in list_nodes(&destination.connection).await? {
@@ -211,7 +224,7 @@ fn volumes_of(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
 }
 
 /// Returns those of the volumes that no remaining service mounts, after asking where that is needed.
-fn confirmed_volumes(
+async fn confirmed_volumes(
     destination: &mut Destination,
     mut volumes: BTreeSet<String>,
     kept: &[Service],
@@ -232,14 +245,54 @@ fn confirmed_volumes(
         !names.contains("{{"),
         "a volume's name is a template: omit --volumes, and use `shoal volume rm`"
     );
-    if confirm_or_require_force(
-        force || is_dev || volumes.is_empty(),
-        &format!("the data in {names}"),
-    )? {
+    let lost = unrecoverable(destination, &volumes).await?;
+    let removed = match lost.as_slice() {
+        [] => format!("the data in {names}"),
+        lost => format!(
+            "the data in {names}; no trash can keep {}, so that cannot be undone",
+            lost.join(", ")
+        ),
+    };
+    let is_unasked = force || (is_dev && (lost.is_empty() || !stdin_is_terminal())) || volumes.is_empty();
+    if confirm_or_require_force(is_unasked, &removed)? {
         Ok(volumes)
     } else {
         Err(Exit(1).into())
     }
+}
+
+/// Returns those of the volumes whose deletion could not be undone.
+async fn unrecoverable(destination: &Destination, volumes: &BTreeSet<String>) -> Result<Vec<String>> {
+    let nodes = list_nodes(&destination.connection).await?;
+    let ready = nodes
+        .iter()
+        .filter(|summary| summary.node.status.state == NodeState::Ready);
+    let lists = ready.map(|summary| async {
+        let connection = destination
+            .connection
+            .clone()
+            .for_node(summary.node.id.as_str())
+            .ok()?;
+        // The removal reports a node that does not respond.
+        Some(
+            connection
+                .local()
+                .volume_list(v1::VolumeListRequest {})
+                .await
+                .ok()?
+                .into_inner()
+                .volumes,
+        )
+    });
+    let listed = futures::future::join_all(lists)
+        .await
+        .into_iter()
+        .flatten()
+        .flatten();
+    let lost = listed.filter(|volume| !volume.is_recoverable && volumes.contains(&volume.name));
+    Ok(Vec::from_iter(BTreeSet::from_iter(
+        lost.map(|volume| volume.name),
+    )))
 }
 
 pub(super) async fn remove_stack(destination: &Destination) -> Result<()> {

@@ -38,7 +38,7 @@ use shoal_api::{
 };
 use shoal_core::{
     data::host_paths,
-    model::{ContainerSpec, HostPath, MAX_HOST_PATHS, NodeId, NodeState, StackSpec},
+    model::{ContainerSpec, HostPath, MAX_HOST_PATHS, NodeId, NodeState, PROJECT_FILES_LABEL, StackSpec},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -75,6 +75,9 @@ pub(super) async fn prepare(
     omissions: &mut Omissions,
     review: &mut super::review::Review,
 ) -> Result<(String, Seeds)> {
+    data_files::check_databases(stack, |path| {
+        !request.is_remote || request.relative.contains(path)
+    })?;
     let mut project = Project {
         dir: request.dir.to_owned(),
         sources: sources(stack, request.relative),
@@ -109,7 +112,24 @@ pub(super) async fn prepare(
         + &replaced_files::restart_users(connection, stack, (&project, &plans, &images), &cluster, review)
             .await?;
     mounts::rewrite(stack, &project, &plans, &images);
+    if cluster.is_one_machine() && !is_confined && policy != Policy::Host {
+        mark_project_files(stack, &project);
+    }
     Ok((lines, Seeds::of(cluster.running.values())))
+}
+
+/// Records which host paths are the project's, so that the backup of a single server includes them.
+fn mark_project_files(stack: &mut StackSpec, project: &Project) {
+    // A laptop's project is its user's working copy.
+    let services = stack.services.values_mut();
+    for service in services.filter(|service| !service.labels.contains_key(super::destination::FOLDER_LABEL)) {
+        let paths = host_paths::binds(&service.task.container).map(|(path, _)| path);
+        let own = Vec::from_iter(paths.filter(|path| project.sources.contains_key(*path)));
+        if !own.is_empty() {
+            let value = serde_json::json!(own).to_string();
+            service.labels.insert(PROJECT_FILES_LABEL.to_owned(), value);
+        }
+    }
 }
 
 /// Returns the project paths that the stack binds, with their local file types.

@@ -1,10 +1,10 @@
 //! `shoal stack rm`: removes each stack with its services and networks in one transaction.
 //!
-//! By default it returns before the containers have stopped. Volumes are kept.
+//! By default it returns before the containers have stopped. Named volumes are kept.
 
 use super::Client;
 use crate::{
-    commands::request_id,
+    commands::{request_id, service::print_notes},
     complete::{Names, names},
     connect::Connection,
     failure::Failures,
@@ -57,6 +57,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
         let lines = services.chain(networks);
         let lines = lines.map(|(kind, name)| format!("Removing {kind} {name}\n"));
         print(&lines.collect::<String>())?;
+        print_notes(&response.notes);
     }
     failures.record(wait_for_removal(&connection, removed).await);
     failures.finish()

@@ -9,6 +9,7 @@ use crate::{
         container,
         image::prune::{parse_until, prune as prune_images},
         request_id,
+        volume::{trash, users::keep_anonymous_volumes},
     },
     connect::Connection,
     failure::usage,
@@ -95,6 +96,7 @@ async fn prune_volumes(connection: &Connection, filter: &FilterArgs) -> Result<(
     };
     let response = connection.local().volume_prune(request).await;
     let pruned = response.map_err(rpc_error)?.into_inner();
+    trash::report(pruned.deletion, &pruned.removed);
     Ok((format_deleted("Volumes", &pruned.removed), pruned.reclaimed_bytes))
 }
 
@@ -130,6 +132,7 @@ async fn remove_stopped(connection: &Connection, filter: &FilterArgs) -> Result<
         if !is_stopped || !is_selected {
             continue;
         }
+        keep_anonymous_volumes(connection, &standalone.id).await?;
         let request = v1::RemoveContainerRequest {
             container: Some(v1::ContainerReference {
                 node: node.clone(),

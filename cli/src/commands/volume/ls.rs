@@ -31,6 +31,9 @@ pub(crate) struct LsArgs {
     /// List the volumes and project folders of all nodes, with their sizes, users and backups
     #[arg(long)]
     cluster: bool,
+    /// List the deleted volumes that all nodes still keep
+    #[arg(long, conflicts_with = "cluster")]
+    deleted: bool,
     #[command(flatten)]
     filter: FilterArgs,
     #[command(flatten)]
@@ -38,6 +41,9 @@ pub(crate) struct LsArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: LsArgs) -> Result<()> {
+    if args.deleted {
+        return super::trash::list(client, &args.filter, &args.list).await;
+    }
     if args.cluster {
         return list_cluster(client, args).await;
     }

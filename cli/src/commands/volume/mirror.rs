@@ -59,7 +59,10 @@ pub(super) async fn apply(connection: &Connection, name: &str, change: Change) -
             .get_ref()
             .warnings,
     );
-    let ends = matches!(change, Change::Unmirror(_) | Change::Delete(_));
+    let ends = matches!(
+        change,
+        Change::Unmirror(_) | Change::UnmirrorUnused(_) | Change::Delete(_)
+    );
     let result = follow(connection, name, |it| it.is_settled)
         .await?
         .and_then(|it| it.mirror);
@@ -81,18 +84,27 @@ pub(super) async fn apply(connection: &Connection, name: &str, change: Change) -
     Ok(())
 }
 
-/// Deletes a mirrored volume. Returns false for another volume, and if this node cannot ask a manager.
-pub(super) async fn remove(connection: &Connection, name: &str, node: Option<&str>) -> Result<bool> {
-    let Some(row) = cluster_volumes(connection, false)
-        .await
-        .unwrap_or_default()
+/// Ends the mirror of a volume that is to be removed, and returns the ID of its primary's node. That keeps a plain volume, unless
+/// `now` is set. Returns `None` for another volume, and if this node cannot ask a manager.
+pub(super) async fn end(
+    connection: &Connection,
+    name: &str,
+    node: Option<&str>,
+    now: bool,
+) -> Result<Option<String>> {
+    let rows = cluster_volumes(connection, false).await.unwrap_or_default();
+    let Some(row) = rows
         .into_iter()
-        .find(|it| it.name == name && it.mirror.is_some())
+        .find(|row| row.name == name && row.mirror.is_some())
     else {
-        return Ok(false);
+        return Ok(None);
     };
-    if node.is_some_and(|it| it != row.hostname && !row.node.starts_with(it)) {
-        return Ok(false);
+    if node.is_some_and(|node| node != row.hostname && !row.node.starts_with(node)) {
+        return Ok(None);
+    }
+    if !now {
+        apply(connection, name, Change::UnmirrorUnused(true)).await?;
+        return Ok(Some(row.node));
     }
     apply(connection, name, Change::Delete(true)).await?;
     let start = Instant::now();
@@ -108,7 +120,7 @@ pub(super) async fn remove(connection: &Connection, name: &str, node: Option<&st
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(true)
+    Ok(Some(row.node))
 }
 
 /// Waits until a moved or recovered mirror serves on the node with this ID.

@@ -52,8 +52,8 @@ pub(crate) struct RestoreArgs {
     /// Restore only this file or directory, given relative to the top of the volume
     #[arg(long)]
     path: Option<String>,
-    /// Give each volume its own newest backup, even if they are from different instants
-    #[arg(long, conflicts_with = "backup")]
+    /// Restore only the named volumes, each from its own newest backup, even if they were backed up together with others
+    #[arg(long)]
     mix_instants: bool,
     #[command(flatten)]
     source: SourceArgs,

@@ -51,6 +51,7 @@ pub(super) async fn run(client: &Client, args: PruneArgs) -> Result<()> {
     };
     let result = connection.local().volume_prune(request).await;
     let response = result.map_err(rpc_error)?.into_inner();
+    super::trash::report(response.deletion, &response.removed);
     print(&format_report(&response.removed, response.reclaimed_bytes))
 }
 

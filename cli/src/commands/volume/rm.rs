@@ -2,7 +2,7 @@
 //!
 //! A volume that a container uses is not removed, even if that container is stopped.
 
-use super::{Client, users::StoppedContainers};
+use super::{Client, trash, users::StoppedContainers};
 use crate::{
     commands::multi::for_each_name,
     complete::{Names, names},
@@ -16,6 +16,9 @@ pub(crate) struct RmArgs {
     /// Do not fail if the volume does not exist; forget a volume that its plugin cannot remove
     #[arg(short, long)]
     force: bool,
+    /// Delete the files at once instead of moving them to the trash, and also delete the trash's volumes of this name or ID
+    #[arg(long)]
+    now: bool,
     /// Volume names
     #[arg(required = true, value_name = "VOLUME", add = names(Names::Volumes))]
     volumes: Vec<String>,
@@ -32,6 +35,7 @@ pub(crate) async fn remove_on(client: &Client, node: &str, volume: &str) -> Resu
         &client,
         RmArgs {
             force: false,
+            now: false,
             volumes,
         },
     ))
@@ -47,15 +51,22 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
             users.is_empty(),
             "volume {name:?} is in use by {users}; remove the containers first"
         );
-        if super::mirror::remove(&connection, name, client.node.as_deref()).await? {
-            return Ok(());
-        }
+        let primary = super::mirror::end(&connection, name, client.node.as_deref(), args.now).await?;
+        let holder = match &primary {
+            Some(_) if args.now => return Ok(()),
+            Some(node) => connection.clone().for_node(node)?,
+            None => connection.clone(),
+        };
         let request = v1::VolumeRemoveRequest {
             name: name.to_owned(),
             force: args.force,
+            now: args.now,
         };
-        let removed = connection.local().volume_remove(request).await;
-        removed.map(drop).map_err(rpc_error)
+        let removed = holder.local().volume_remove(request).await.map_err(rpc_error)?;
+        if !args.now {
+            trash::report(removed.into_inner().deletion, &[name.to_owned()]);
+        }
+        Ok(())
     })
     .await
 }

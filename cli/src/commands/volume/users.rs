@@ -41,9 +41,32 @@ pub(crate) async fn remove_anonymous_volumes(connection: &Connection, container:
     names.retain(|name| is_anonymous_volume_of(container, name));
     for name in names {
         // This fails while the container is still stopping. The node then removes the volume itself.
-        let request = v1::VolumeRemoveRequest { name, force: true };
-        drop(connection.local().volume_remove(request).await);
+        let request = v1::VolumeRemoveRequest {
+            name: name.clone(),
+            force: true,
+            now: false,
+        };
+        if let Ok(removed) = connection.local().volume_remove(request).await {
+            super::trash::report(removed.into_inner().deletion, &[name]);
+        }
     }
+}
+
+/// Makes the anonymous volumes of a container outlast it, as in Docker. Call it before the removal.
+pub(crate) async fn keep_anonymous_volumes(connection: &Connection, container: &str) -> Result<()> {
+    let mut names = volume_names(connection).await?;
+    names.retain(|name| is_anonymous_volume_of(container, name));
+    for name in names {
+        match connection
+            .local()
+            .volume_keep(v1::VolumeKeepRequest { name, keep: true })
+            .await
+        {
+            Err(status) if status.code() != tonic::Code::NotFound => return Err(rpc_error(status)),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 async fn volume_names(connection: &Connection) -> Result<Vec<String>> {

@@ -167,6 +167,7 @@ mod tests {
                 wall: WallTime(0),
                 reason: None,
                 oom_kills: 0,
+                has_anonymous_volumes: false,
             },
             not_before: None,
             network_container: None,

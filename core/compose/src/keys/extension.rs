@@ -20,6 +20,7 @@ pub(crate) const TARGET: Keys = &[
 pub(crate) const SERVICE_EXTENSION: Keys = &[
     ("autoscale", Supported),
     ("canary", Supported),
+    ("ephemeral", Supported),
     ("health", Supported),
     ("placement", Supported),
     ("post_backup", Supported),

@@ -35,6 +35,15 @@ pub(super) fn read(
                 }
             }
             "canary" => draft.routing.canary = Some(canary(reader, &field)),
+            "ephemeral" => {
+                for item in reader.one_or_list(&field) {
+                    draft
+                        .container
+                        .lifecycle
+                        .ephemeral
+                        .extend(parse(reader, &item, ephemeral_path));
+                }
+            }
             "health" => draft.container.probe = probe(reader, &field),
             "schedule" => draft.automation.schedule = Some(automation::schedule(reader, &field)),
             "autoscale" => draft.automation.autoscale = Some(automation::autoscale(reader, &field)),
@@ -60,6 +69,16 @@ pub(super) fn read(
         );
     }
     backup
+}
+
+fn ephemeral_path(text: &str) -> Result<String, String> {
+    let path = text.trim_end_matches('/');
+    if !path.starts_with('/') || path.contains(':') {
+        return Err(format!(
+            "expected the absolute path of an anonymous volume, without a colon, found {text:?}"
+        ));
+    }
+    Ok(path.to_owned())
 }
 
 fn route(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<HttpRoute> {

@@ -2,7 +2,7 @@
 
 use super::{
     has,
-    holds::is_lost,
+    holds::{is_deleted, is_lost},
     identity,
     policy::{Ownership, combine},
     raw_names, reports, usage,
@@ -10,7 +10,7 @@ use super::{
 use crate::{
     model::{
         Backup, BackupHooks, BackupPolicy, BackupStore, DataName, NodeId, NodeState, OperationKind, Service,
-        StackSpec, VolumeOperation, templates,
+        StackSpec, VolumeOperation, VolumeReplica, templates,
     },
     request::rejection::{Rejection, RejectionCode},
     store::{StoreView, resolve},
@@ -223,11 +223,46 @@ pub fn source(
     })
 }
 
+/// Returns the other replicas that may have been backed up together with these: those that the same tasks use, and those whose
+/// last backup is from the same instant. A volume that a user has deleted on its own is left out.
+pub fn companions(view: &StoreView, named: &BTreeMap<&str, u32>) -> BTreeMap<String, u32> {
+    let instant = |replica: &VolumeReplica| {
+        replica
+            .backup
+            .last
+            .as_ref()
+            .map(|last| (last.generation, last.time))
+    };
+    let mut found = BTreeMap::new();
+    for (name, number) in named {
+        let Some(own) = view
+            .cluster_volume(name)
+            .and_then(|volume| volume.replicas.get(number))
+        else {
+            continue;
+        };
+        let group = usage::group(&usage::users_on(view, &own.node), [(*name).to_owned()].into());
+        for other in view
+            .cluster_volumes()
+            .filter(|other| !named.contains_key(other.name.as_str()))
+        {
+            if let Some((number, replica)) = other.replica_on(&own.node)
+                && instant(replica)
+                    .is_some_and(|last| group.contains(&other.name) || Some(last) == instant(own))
+                && (!is_deleted(view, &own.node, &other.name) || is_deleted(view, &own.node, name))
+            {
+                found.insert(other.name.clone(), number);
+            }
+        }
+    }
+    found
+}
+
 /// Returns whether the target of a restore or move has reported its copies. It may first report one with a
 /// provisional identity, which would begin a new history if the operation had already ended.
 pub fn is_installed(view: &StoreView, operation: &VolumeOperation) -> bool {
     let volumes = operation.volumes.iter();
-    let mut copies = volumes.filter(|it| operation.kind == OperationKind::Move || it.backup.is_some());
+    let mut copies = volumes.filter(|it| operation.kind == OperationKind::Move || it.has_files_to_restore());
     view.node(&operation.node).is_some_and(|node| {
         copies.all(|copy| {
             let ids = identity::of(node, &copy.name).zip(copy.data.as_ref());
@@ -273,7 +308,7 @@ pub struct LostGroup {
 }
 
 /// Returns the volumes that services need from the lost node with this name or id, or from all lost nodes, and
-/// the other ones there that have a backup.
+/// the other ones there that have a backup and were not deleted.
 pub fn lost_groups(view: &StoreView, reference: Option<&str>) -> Result<Vec<LostGroup>, Rejection> {
     let mut nodes: BTreeMap<NodeId, String> = BTreeMap::new();
     for replica in view.cluster_volumes().flat_map(|volume| volume.replicas.values()) {
@@ -320,7 +355,7 @@ pub fn lost_groups(view: &StoreView, reference: Option<&str>) -> Result<Vec<Lost
             }
         };
         let recorded = view.cluster_volumes().map(|volume| volume.name.clone());
-        let names = recorded.filter(|name| replica(name).is_some());
+        let names = recorded.filter(|name| replica(name).is_some() && !is_deleted(view, &node, name));
         let names = names
             .chain(usage::pinning_groups(view, &node).into_iter().flatten())
             .collect();

@@ -2,11 +2,12 @@
 //!
 //! The leader carries the chores out. They follow from the store alone, so a new leader continues the work.
 
-use super::{backups, has, holds, identity, reports, usage};
+use super::{anonymous, backups, has, holds, identity, reports, usage};
 use crate::{
+    data::secrets,
     model::{
-        BackupPolicy, ClusterVolume, Node, NodeId, NodeState, OperationId, StaleReason, VolumeOperation,
-        WallTime,
+        BackupPolicy, ClusterVolume, DataId, Node, NodeId, NodeState, OperationId, StaleReason,
+        VolumeOperation, WallTime,
     },
     request::{OperationRequest, VolumeChange, limits::MAX_OPERATION_VOLUMES},
     store::StoreView,
@@ -34,6 +35,12 @@ pub enum Chore {
         name: String,
         node: NodeId,
         reason: StaleReason,
+    },
+    /// Move an anonymous volume that its replica has left to the trash.
+    Delete {
+        name: String,
+        node: NodeId,
+        data: DataId,
     },
     Start(OperationRequest),
     Propose(VolumeChange),
@@ -65,6 +72,13 @@ pub fn periodic(view: &StoreView, now: WallTime) -> Vec<Chore> {
         return chores;
     }
     chores.extend(view.cluster_volumes().flat_map(|volume| rejoined(view, volume)));
+    chores.extend(view.nodes().flat_map(|node| abandoned(view, node)));
+    if view
+        .payload_versions()
+        .any(|version| secrets::is_due(view, version, now))
+    {
+        chores.push(Chore::Propose(VolumeChange::AgeSecrets));
+    }
     let running: Vec<_> = view.volume_operations().filter(|it| !it.is_finished()).collect();
     let mut policies = backups::policies(view);
     let mut due = Vec::new();
@@ -99,6 +113,16 @@ pub fn periodic(view: &StoreView, now: WallTime) -> Vec<Chore> {
 fn is_ready(view: &StoreView, node: &NodeId) -> bool {
     view.node(node)
         .is_some_and(|node| node.status.state == NodeState::Ready)
+}
+
+fn abandoned<'a>(view: &'a StoreView, node: &'a Node) -> impl Iterator<Item = Chore> {
+    anonymous::abandoned(view, node).filter_map(|name| {
+        Some(Chore::Delete {
+            name: name.clone(),
+            node: node.id.clone(),
+            data: identity::of(node, name)?.clone(),
+        })
+    })
 }
 
 fn stale_copies(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {

@@ -1,6 +1,6 @@
 //! Decides whether a task may create data on a node, or would then start empty while its data is elsewhere.
 
-use super::{backups, has, holds, identity, names, noun, unclaimed, usage};
+use super::{backups, has, holds, identity, names, noun, remote, unclaimed, usage};
 use crate::{
     data::{host_paths, mirror::placement::wait_reason},
     model::{ContainerSpec, Node, Service, Slot, Task, TaskSpec},
@@ -16,11 +16,12 @@ pub(crate) fn obstacle(view: &StoreView, task: &Task, node: &Node) -> Option<Str
         return Some(reason);
     }
     let names = names(view, (&service.id, &task.slot), Some(&node.id), spec);
-    names.iter().find_map(|name| match task.slot {
+    let elsewhere = names.iter().find_map(|name| match task.slot {
         Slot::Replica(_) => meant_copy(view, service, &task.slot, spec, node, name)
             .map(|other| left_behind(name, node, other)),
         Slot::Node(_) => not_recovered(view, (service, &task.slot), node, name),
-    })
+    });
+    elsewhere.or_else(|| remote::obstacle(view, (service, &task.slot), Some(node), spec))
 }
 
 /// Rejects a standalone container that would create a second volume beside a service's.
@@ -31,6 +32,15 @@ pub(crate) fn check_container(view: &StoreView, spec: &ContainerSpec, node: &Nod
         );
     }
     for name in super::raw_volume_names(spec).filter(|name| !has(view, node, name)) {
+        if remote::is_remote(view, name)
+            && remote::plain_volumes(spec).any(|plain| plain == name)
+            && !remote::is_on(view, node, name)
+        {
+            return Err(Rejection::new(
+                RejectionCode::Conflict,
+                remote::describe_absence(node, name),
+            ));
+        }
         let serves_replica = |other: &Node| {
             identity::record(other, name).is_some_and(|it| it.writers.values().any(|number| *number > 0))
                 || usage::users_on(view, &other.id)
@@ -88,7 +98,7 @@ pub(crate) fn meant_copy<'a>(
     node: &Node,
     name: &String,
 ) -> Option<&'a Node> {
-    if has(view, node, name) {
+    if super::may_have(view, node, name) {
         return None;
     }
     let found = view

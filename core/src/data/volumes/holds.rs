@@ -3,7 +3,7 @@
 //! An operation stops the tasks that use its volumes by evicting them. Their replacements stay unscheduled
 //! until it ends.
 
-use super::{DataLocation, identity, names, placement::DataWait, reports};
+use super::{DataLocation, anonymous, identity, names, placement::DataWait};
 use crate::{
     data::mirror::{self, placement},
     model::{
@@ -138,7 +138,7 @@ pub(super) fn is_stale(view: &StoreView, node: &Node, name: &str) -> bool {
 }
 
 /// Returns whether the node's data merely has this name: no service has written to it, and it is no recorded replica.
-pub(super) fn is_stray(view: &StoreView, node: &Node, name: &str) -> bool {
+pub(crate) fn is_stray(view: &StoreView, node: &Node, name: &str) -> bool {
     identity::record(node, name).is_none_or(|record| record.writers.is_empty())
         && view
             .cluster_volume(name)
@@ -171,16 +171,18 @@ pub fn is_lost(view: &StoreView, node: &NodeId) -> bool {
         .is_none_or(|node| node.status.state == NodeState::Down)
 }
 
-/// Describes a replica that has a backup and whose node is lost. A task must not start empty in its place.
+/// Returns whether a user has deleted or forgotten the node's copy. A node keeps reporting data that is merely missing.
+pub(crate) fn is_deleted(view: &StoreView, node: &NodeId, name: &str) -> bool {
+    view.node(node)
+        .is_some_and(|node| DataName::parse(name).reported_by(node) == super::Presence::Absent)
+}
+
+/// Describes a replica that has a backup and whose node was removed. A task must not start empty in its place.
 pub(crate) fn describe_loss(view: &StoreView, volume: &ClusterVolume) -> Option<String> {
     let name = &volume.name;
-    let is_gone = |node: &NodeId| {
-        view.node(node)
-            .is_none_or(|node| node.status.state == NodeState::Down && !reports(node, name))
-    };
     let mut replicas = volume.replicas.values();
     let host = &replicas
-        .find(|replica| replica.backup.last.is_some() && is_gone(&replica.node))?
+        .find(|replica| replica.backup.last.is_some() && view.node(&replica.node).is_none())?
         .hostname;
     Some(format!(
         "volume {name} was on node {host}, which is gone: restore it from its backup (shoal volume recover {host}), \
@@ -220,5 +222,10 @@ fn used_volume<'a>(
     let is_part =
         |source: &String, volume: &String| DataName::parse(volume).contains(DataName::parse(source));
     let mut volumes = operation.volumes.iter().map(|volume| &volume.name);
-    volumes.find(|volume| mounted.iter().any(|source| is_part(source, volume)))
+    let (service, slot) = owner;
+    let is_own = |volume: &str| {
+        view.service(service)
+            .is_some_and(|service| anonymous::belongs_to(volume, service, slot))
+    };
+    volumes.find(|volume| is_own(volume) || mounted.iter().any(|source| is_part(source, volume)))
 }

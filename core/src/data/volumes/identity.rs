@@ -4,18 +4,18 @@
 //! released that identity, or if the node is removed. Missing data therefore still pins its tasks, and their
 //! assignments forbid the node to create it.
 
-use super::raw_names;
+use super::{anonymous, raw_names};
 use crate::{
     model::{
         ContainerSpec, DataId, DataName, DataRecord, MAX_DATA_WRITERS, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
-        MAX_NODE_VOLUMES, MAX_RELEASED_DATA, Node, NodeDescription, Slot, Task,
+        MAX_NODE_VOLUMES, MAX_RELEASED_DATA, MAX_UNLISTED_VOLUMES, Node, NodeDescription, Slot, Task,
     },
     store::StoreView,
 };
 use std::{collections::BTreeMap, path::Path};
 
-/// Maximum length of a service's name in a record.
-const MAX_WRITER_BYTES: usize = 255;
+/// Maximum length of a service's or a volume's name in a report.
+const MAX_NAME_BYTES: usize = 255;
 
 /// Returns the identity of the volume or folder on the node.
 pub fn of<'a>(node: &'a Node, name: &str) -> Option<&'a DataId> {
@@ -53,7 +53,12 @@ pub(crate) fn to_mount(view: &StoreView, task: &Task, spec: &ContainerSpec) -> B
             of(view.node(task.node.as_ref()?)?, name)?.clone(),
         ))
     };
+    let service = view.service(&task.service).into_iter();
+    let anonymous = Vec::from_iter(
+        service.flat_map(|service| anonymous::written(view, (service, &task.slot), task.node.as_ref(), spec)),
+    );
     raw_names(spec)
+        .chain(&anonymous)
         .flat_map(|name| enclosing(name))
         .filter_map(identify)
         .collect()
@@ -109,13 +114,20 @@ pub(crate) fn inherit_writers(view: &StoreView, node: &Node, reported: &mut Node
 pub(crate) fn is_within_limits(reported: &NodeDescription) -> bool {
     let is_small = |(name, record): (&String, &DataRecord)| {
         name.len() <= MAX_HOST_PATH_BYTES
-            && record.writers.len() <= MAX_DATA_WRITERS
             && record
-                .writers
-                .keys()
-                .all(|writer| writer.len() <= MAX_WRITER_BYTES)
+                .database
+                .as_ref()
+                .is_none_or(|path| path.len() <= MAX_HOST_PATH_BYTES)
+            && record.writers.len() <= MAX_DATA_WRITERS
+            && record.writers.keys().all(|writer| writer.len() <= MAX_NAME_BYTES)
     };
     reported.data.len() <= MAX_NODE_VOLUMES + MAX_HOST_PATHS
         && reported.released_data.len() <= MAX_RELEASED_DATA
+        && reported.unlisted_volumes.len() <= MAX_UNLISTED_VOLUMES
+        && reported.remote_volumes.len() <= MAX_NODE_VOLUMES
+        && reported
+            .remote_volumes
+            .iter()
+            .all(|name| name.len() <= MAX_NAME_BYTES)
         && reported.data.iter().all(is_small)
 }

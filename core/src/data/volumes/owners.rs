@@ -4,7 +4,7 @@
 //! mounts a volume with its prefix is therefore recorded as the owner, and stays the owner after it is removed.
 
 use crate::{
-    model::{ContainerSpec, MountSource, Service, UserRights, VolumeDriver},
+    model::{ContainerSpec, MountSource, Service, UserRights, VolumeDriver, VolumeSlot},
     store::{StoreView, user_scope::stack_name},
 };
 
@@ -48,6 +48,10 @@ impl VolumeClaim {
     /// Returns whether the volume belongs to the user's stacks or does not exist. `existing` has the claims of all
     /// services in `view`.
     pub(crate) fn is_available(&self, view: &StoreView, existing: &[Self], rights: &UserRights) -> bool {
+        // Such a name could stand for the anonymous volume of another stack's service.
+        if VolumeSlot::may_match(&self.pattern) {
+            return false;
+        }
         let mounts = Vec::from_iter(
             existing
                 .iter()

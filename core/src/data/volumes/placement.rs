@@ -2,7 +2,7 @@
 //!
 //! The order of the rules is that of "Task placement" in `docs/volumes.md`.
 
-use super::{DataLocation, holds, locations_of_slot, unclaimed};
+use super::{DataLocation, holds, locations_of_slot, remote, unclaimed};
 use crate::{
     model::{Service, Slot, Task, TaskSpec},
     store::StoreView,
@@ -40,7 +40,8 @@ pub(crate) fn of_task(view: &StoreView, task: &Task) -> DataPlacement {
 pub(crate) fn of_slot(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> DataPlacement {
     let locations = locations_of_slot(view, service, slot, spec);
     let ambiguity = || {
-        let detail = unclaimed::ambiguity(view, service, slot, &locations)?;
+        let detail = unclaimed::ambiguity(view, service, slot, &locations)
+            .or_else(|| remote::obstacle(view, (service, slot), None, spec))?;
         Some(DataWait {
             detail,
             needs_user: true,

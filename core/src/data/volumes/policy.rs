@@ -2,7 +2,7 @@
 
 use super::{owners::has_prefix, writers::writable_mounts};
 use crate::{
-    model::{BackupPolicy, ContainerSpec, Retention, StackBackups, StackSpec, WallTime},
+    model::{BackupPolicy, ContainerSpec, Retention, StackBackups, StackSpec, VolumeSlot, WallTime},
     review::data::is_system,
     store::StoreView,
 };
@@ -23,7 +23,7 @@ pub(crate) enum Ownership {
 impl Ownership {
     /// Classifies a container's mount of the data `name`, whose templates are unexpanded.
     pub(crate) fn of(stack: &str, container: &ContainerSpec, name: &str) -> Self {
-        if has_prefix(name, stack) {
+        if has_prefix(name, stack) || VolumeSlot::of_volume(name).is_some() {
             Self::Owner
         } else if writable_mounts(container).any(|(data, _)| std::path::Path::new(data).starts_with(name)) {
             Self::Writer
@@ -48,7 +48,8 @@ pub fn default_policy() -> BackupPolicy {
     }
 }
 
-/// Gives the default policy to a stack that has data and no policy. Returns whether its data still has none.
+/// Gives the default policy to a stack that has none. Returns whether its specs mount data that still has none. Any stack may
+/// turn out to have data, in a volume that an image declares.
 ///
 /// An operator may not add retention to data that has backups, so only an operator's new stack gets the policy.
 pub fn offer_default(view: &StoreView, spec: &mut StackSpec, is_operator: bool) -> bool {
@@ -57,9 +58,10 @@ pub fn offer_default(view: &StoreView, spec: &mut StackSpec, is_operator: bool) 
         .services
         .values()
         .flat_map(|service| writable_mounts(&service.task.container));
-    if spec.backups.default.is_some() || mounts.all(|(data, _)| is_system(data)) {
+    if spec.backups.default.is_some() {
         return false;
     }
+    let has_data = mounts.any(|(data, _)| !is_system(data));
     let is_new = view
         .stack_by_name(&spec.name)
         .is_none_or(|stack| stack.spec.services.is_empty());
@@ -67,7 +69,7 @@ pub fn offer_default(view: &StoreView, spec: &mut StackSpec, is_operator: bool) 
         .backup_store(DEFAULT_STORE)
         .is_some_and(|store| !store.read_only);
     spec.backups.default = (has_store && (is_new || !is_operator)).then(default_policy);
-    spec.backups.default.is_none() && spec.backups.volumes.is_empty()
+    has_data && spec.backups.default.is_none() && spec.backups.volumes.is_empty()
 }
 
 /// Keeps the default policy of the deployed stack, unless the spec has a policy of its own.

@@ -3,7 +3,7 @@
 use super::{holds, identity};
 use crate::{
     data::host_paths,
-    model::{DataName, HostPath, MAX_NODE_VOLUMES, Node},
+    model::{DataName, HostPath, MAX_NODE_VOLUMES, Node, NodeDescription},
     store::StoreView,
 };
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     Absent,
-    /// The node's list of volumes is cut off before this name.
+    /// The node may have the volume, but has too many to report this one.
     Unlisted,
     /// A move, a restore or a mirror's failover has superseded the node's copy.
     Stale,
@@ -38,8 +38,11 @@ impl DataName<'_> {
         let listed = &description.volumes;
         match self {
             Self::Volume(name) if listed.contains(name) => Presence::Current,
+            Self::Volume(name) if is_unlisted(description, name) => Presence::Unlisted,
+            // A node of the previous release reports the first volumes by name, and nothing about the others.
             Self::Volume(name)
-                if listed.len() >= MAX_NODE_VOLUMES
+                if description.unlisted_volumes.is_empty()
+                    && listed.len() >= MAX_NODE_VOLUMES
                     && listed.last().is_some_and(|last| last.as_str() < name) =>
             {
                 Presence::Unlisted
@@ -77,4 +80,10 @@ impl DataName<'_> {
     pub(crate) fn is_new_volume(self, view: &StoreView) -> bool {
         self.is_volume() && !self.exists(view)
     }
+}
+
+/// Returns whether the node has the volume, but reports only its hash.
+pub(super) fn is_unlisted(description: &NodeDescription, name: &str) -> bool {
+    let hashes = &description.unlisted_volumes;
+    !hashes.is_empty() && hashes.contains(&NodeDescription::hash_volume(name))
 }

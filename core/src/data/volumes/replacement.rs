@@ -16,8 +16,7 @@ pub const STOP_ERROR: &str = "the tasks that use the volume did not stop within 
 
 /// How long a node may take to report a volume that it has installed, and the error afterwards.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
-const REPORT_ERROR: &str =
-    "the node did not report the volume; it reports only the first 500 on its own disks";
+const REPORT_ERROR: &str = "the node did not report the volume; see `shoal status`";
 
 /// One attempt at a move or restore.
 #[derive(Clone, Debug)]
@@ -95,6 +94,15 @@ const RESTORE: &[Step] = &[
     Step::AwaitReport,
 ];
 
+const UNDELETE: &[Step] = &[
+    Step::Run(Job::FetchImages),
+    Step::Record(OperationStep::Stopping),
+    Step::AwaitStop,
+    Step::Record(OperationStep::Installing),
+    Step::Run(Job::Install),
+    Step::AwaitReport,
+];
+
 const RESUMED: &[Step] = &[Step::AwaitTarget, Step::Run(Job::Install), Step::AwaitReport];
 
 impl Replacement {
@@ -103,6 +111,7 @@ impl Replacement {
         let steps = match operation.kind {
             _ if operation.step == OperationStep::Installing => RESUMED,
             OperationKind::Move => MOVE,
+            _ if operation.is_undelete() => UNDELETE,
             _ => RESTORE,
         };
         Self {

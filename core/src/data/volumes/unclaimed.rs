@@ -3,7 +3,7 @@
 
 use super::{
     DataLocation, creation::has_written, has, holds, identity, is_allowed, names, noun, owners::has_prefix,
-    raw_names, successor, writers::writable_mounts,
+    presence::is_unlisted, raw_names, successor, writers::writable_mounts,
 };
 use crate::{
     model::{DataName, Mode, MountSource, Node, NodeId, Service, Slot, Task, TaskSpec, VolumeNode},
@@ -86,6 +86,14 @@ fn evidence(
     node: &Node,
     name: &String,
 ) -> Option<Evidence> {
+    // The node reports the volume in full once a task mounts it.
+    if node
+        .description
+        .iter()
+        .any(|description| is_unlisted(description, name))
+    {
+        return is_allowed(node, spec).then_some(Evidence::Used);
+    }
     if !has(view, node, name) || successor(view, node, name).is_some() {
         return None;
     }

@@ -37,7 +37,7 @@ pub(crate) fn users_on<'a>(view: &'a StoreView, node: &NodeId) -> Vec<DataUser<'
 
 /// Returns the slots of a service that have data, whether or not they have a task at the moment.
 pub(crate) fn users_of_service<'a>(view: &'a StoreView, service: &'a Arc<Service>) -> Vec<DataUser<'a>> {
-    if raw_names(&service.spec.task.container).next().is_none() {
+    if raw_names(&service.spec.task.container).next().is_none() && service.volume_nodes.is_empty() {
         return Vec::new();
     }
     let recorded = service.volume_nodes.iter();
@@ -203,6 +203,7 @@ pub(crate) fn idle_data<'a>(view: &StoreView, node: &'a Node) -> Vec<(&'a String
     let idle = records.filter(|(name, record)| {
         let is_used = containing.contains(name.as_str()) || enclosing(name).any(|outer| used.contains(outer));
         !is_used
+            && record.owner.is_none()
             && !record.missing
             && has(view, node, name)
             && record.writers.values().any(|number| *number > 0)

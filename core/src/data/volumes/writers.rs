@@ -45,6 +45,11 @@ impl Writer {
                 || other.limits.undeclared.contains(other_target))
     }
 
+    /// Returns whether both are tasks of the same replica.
+    pub fn has_slot_of(&self, other: &Self) -> bool {
+        self.service == other.service && self.slot == other.slot
+    }
+
     /// Returns false if the two tasks may run together, whatever they mount.
     pub fn may_conflict_with(&self, other: &Self) -> bool {
         if self.is_manual || other.is_manual {
@@ -194,4 +199,11 @@ fn stops_first(service: &Service) -> bool {
     of_update
         .chain([&service.spec.update])
         .all(|config| config.order == UpdateOrder::StopFirst)
+}
+
+/// Returns whether the task's replacement is waiting for it to stop, which a `start-first` update would never request. The node
+/// holds the replacement back if both would write to the replica's anonymous volume.
+pub(crate) fn blocks_replacement(view: &StoreView, task: &Task) -> bool {
+    let mut slot = view.tasks_of_slot(&task.service, &task.slot);
+    slot.any(|other| other.sequence > task.sequence && blocker(other) == Some(&task.id))
 }

@@ -69,6 +69,9 @@ pub struct ClusterSpec {
     /// swarm.
     #[serde(default)]
     pub is_implicit: bool,
+    /// How long nodes keep a deleted volume, unless that is [the default](crate::data::trash::period).
+    #[serde(default)]
+    pub trash_period: Option<Duration>,
 }
 
 impl ClusterSpec {
@@ -120,6 +123,7 @@ impl Default for ClusterSpec {
             default_pids_limit: None,
             operator_userns: false,
             is_implicit: false,
+            trash_period: None,
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::model::{
 };
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -107,6 +108,9 @@ pub enum Availability {
 /// Maximum number of volume names that a node reports. Descriptions are replicated and must stay small.
 pub const MAX_NODE_VOLUMES: usize = 500;
 
+/// Maximum number of further volumes that a node reports by a hash of their name.
+pub const MAX_UNLISTED_VOLUMES: usize = 10_000;
+
 /// Maximum number of bind sources that a node reports, and maximum length of each. Descriptions are
 /// replicated and must stay small.
 pub const MAX_HOST_PATHS: usize = 500;
@@ -144,7 +148,7 @@ pub struct NodeDescription {
     pub routes: Vec<IpNet>,
     /// Host problems that affect container networking, with remedies.
     pub problems: Vec<NodeProblem>,
-    /// The named volumes whose data is on the node's local disk: the first `MAX_NODE_VOLUMES` by name.
+    /// The named volumes whose data is on the node's local disk: up to `MAX_NODE_VOLUMES`, beginning with those in use.
     pub volumes: BTreeSet<String>,
     /// The node's WireGuard keys; `None` if it does not take part in encrypted networks.
     pub encryption: Option<NodeEncryption>,
@@ -174,6 +178,20 @@ pub struct NodeDescription {
     /// While an upgrade is pending, since when the node has run this release. The leader sets it.
     #[serde(default)]
     pub upgraded_at: Option<Timestamp>,
+    /// The [hashes](Self::hash_volume) of the local volumes that do not fit into `volumes`.
+    #[serde(default)]
+    pub unlisted_volumes: BTreeSet<u64>,
+    /// The named volumes that belong to a plugin or mount a file system: up to `MAX_NODE_VOLUMES`.
+    #[serde(default)]
+    pub remote_volumes: BTreeSet<String>,
+}
+
+impl NodeDescription {
+    /// Returns the number that stands for a volume in `unlisted_volumes`.
+    pub fn hash_volume(name: &str) -> u64 {
+        let digest = Sha256::digest(name);
+        digest.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+    }
 }
 
 /// A fault on the data path from one node to another.

@@ -163,10 +163,15 @@ impl HttpRoute {
         self.has_basic_auth() || self.forward_auth.is_some()
     }
 
+    /// Returns whether the host is `localhost` or below it. Such a route answers only the machine that serves it.
+    pub fn is_local(&self) -> bool {
+        self.host.rsplit('.').next() == Some("localhost")
+    }
+
     /// Returns whether plain HTTP requests are redirected to HTTPS.
     pub fn requires_https(&self) -> bool {
         match self.tls {
-            RouteTls::Auto => self.host.rsplit('.').next() != Some("localhost"),
+            RouteTls::Auto => !self.is_local(),
             RouteTls::Off => false,
             RouteTls::Secret(_) => true,
         }

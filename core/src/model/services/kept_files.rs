@@ -1,7 +1,7 @@
 //! Services whose containers behave like those of Docker Compose on one machine.
 //!
-//! Such a replica keeps its writable layer through restarts, until it gets another revision. It keeps its anonymous volumes
-//! through updates too, and they outlast the service until they are pruned. A failing health check is only reported.
+//! Such a replica keeps its writable layer through restarts, until it gets another revision. Its anonymous volumes
+//! outlast the service until they are pruned. A failing health check is only reported.
 
 use crate::model::{ContainerSpec, ServiceId, Slot, anonymous_volume, container_id};
 use sha2::{Digest, Sha256};
@@ -19,7 +19,7 @@ pub fn layer(service: &ServiceId, slot: &Slot, revision: u64) -> String {
     container_id::to_hex(&digest)
 }
 
-/// Returns the name of a replica's anonymous volume at `target`, or `None` if the container does not keep its files.
+/// Returns the name that the previous release gives a replica's anonymous volume at `target`, or `None` if the container does not keep its files.
 pub fn volume(service: &ServiceId, slot: &Slot, container: &ContainerSpec, target: &str) -> Option<String> {
     let generation = container.lifecycle.kept_files.as_ref()?;
     let owner = container_id::kept_volumes_id(service, hash(&format!("{} {generation}", slot_name(slot))));

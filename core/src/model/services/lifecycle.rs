@@ -3,6 +3,7 @@
 //! Messages, files and users see them as labels, which `store::format::labels` translates.
 
 use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, path::Path};
 
 /// The modes of a service. A change creates no revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,9 +26,17 @@ pub struct ServiceLifecycle {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerLifecycle {
-    /// Set if the replicas [keep their files](crate::model::kept_files): the generation of their anonymous volumes. It is hashed
-    /// into their names, so another value gives the replicas new ones.
+    /// Set if the replicas [keep their files](crate::model::kept_files): the generation of their anonymous volumes.
+    /// Another value gives the replicas new ones.
     pub kept_files: Option<String>,
     /// Whether the process starts only after a client has attached, as with `docker run`.
     pub awaits_client: bool,
+    /// The paths whose anonymous volumes are deleted with each container. They contain no colon.
+    pub ephemeral: BTreeSet<String>,
+}
+
+impl ContainerLifecycle {
+    pub fn is_ephemeral(&self, path: &str) -> bool {
+        self.ephemeral.iter().any(|own| Path::new(own) == Path::new(path))
+    }
 }

@@ -189,6 +189,9 @@ pub struct TaskStatus {
     /// The number of processes of this attempt that the kernel has killed for memory while it ran.
     #[serde(default)]
     pub oom_kills: u32,
+    /// Whether the container has anonymous volumes that its replica keeps. Its image may declare them.
+    #[serde(default)]
+    pub has_anonymous_volumes: bool,
 }
 
 impl TaskStatus {

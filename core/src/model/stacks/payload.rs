@@ -5,9 +5,9 @@
 //! so a rollback restores the old content. `PayloadContent` does not print its bytes, so they never appear in
 //! logs or errors.
 
-use crate::model::{Labels, Meta, PayloadId, StackId};
+use crate::model::{Labels, Meta, PayloadId, StackId, WallTime};
 use serde::{Deserialize, Serialize};
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PayloadKind {
@@ -66,7 +66,7 @@ pub struct PayloadKey {
     pub number: u64,
 }
 
-/// The content of one version; never changed once stored.
+/// One version. Its content never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PayloadVersion {
     pub key: PayloadKey,
@@ -74,6 +74,20 @@ pub struct PayloadVersion {
     pub content: PayloadContent,
     /// The spec's `template` flag when this version was created.
     pub template: bool,
+    /// Set for a generated secret that data depends on.
+    #[serde(default)]
+    pub kept: Option<KeptSecret>,
+}
+
+/// The reason why the managers keep a version of a generated secret, even after it was replaced or removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptSecret {
+    /// The spec with which the secret can be created again.
+    pub spec: PayloadSpec,
+    /// The volumes and folders whose writers had this version. `*` stands for any text.
+    pub data: BTreeSet<String>,
+    /// Since when only a volume in a node's trash can need the version.
+    pub idle_since: Option<WallTime>,
 }
 
 /// The bytes of a payload. They are never printed, and clones share them.

@@ -14,6 +14,9 @@ pub const PROJECT_CONTENT: &str = "content";
 /// such a volume.
 pub const PROJECT_FOLDER_LABEL: &str = "shoal.project.folder";
 
+/// The label of a service on a single server that lists, as a JSON array, the host paths which are files of its project.
+pub const PROJECT_FILES_LABEL: &str = "shoal.project.files";
+
 /// Volume label with the project image that fills the volume: when it is created, and again if the image changes
 /// while no task has changed the files.
 pub const PROJECT_SEED_LABEL: &str = "shoal.project.seed";

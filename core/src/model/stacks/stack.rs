@@ -8,7 +8,7 @@ use crate::model::{
     ServiceSpec, StackBackups, StackId, WallTime,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The label by which Docker's client identifies a stack's objects. A service, network, secret or config
 /// created with it belongs to the stack if its name starts with the stack's name.
@@ -69,6 +69,9 @@ pub struct StackSpec {
     pub configs: BTreeMap<String, StackPayload>,
     #[serde(default)]
     pub backups: StackBackups,
+    /// The volumes that the file declares as external. No task creates them.
+    #[serde(default)]
+    pub external_volumes: BTreeSet<String>,
 }
 
 impl StackSpec {

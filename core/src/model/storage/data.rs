@@ -76,4 +76,24 @@ pub struct DataRecord {
     /// The names of the services that have mounted it writable, each with its lowest replica number, or 0 if the
     /// service is global. Unlike `Service::volume_nodes`, this outlives the service and the node's membership.
     pub writers: BTreeMap<String, u32>,
+    /// Set for a replica's anonymous volume, once a task has mounted this copy.
+    #[serde(default)]
+    pub owner: Option<crate::model::VolumeOwner>,
+    /// The folder in which the node has recognised the files of a database server, relative to the data.
+    #[serde(default)]
+    pub database: Option<String>,
+}
+
+impl DataRecord {
+    /// Returns the record of new data.
+    pub fn new(id: DataId) -> Self {
+        Self {
+            id,
+            missing: false,
+            filled: false,
+            writers: BTreeMap::new(),
+            owner: None,
+            database: None,
+        }
+    }
 }

@@ -57,6 +57,8 @@ pub enum StaleReason {
     Moved,
     /// The copy may have changes that no backup has. It is kept.
     Diverged,
+    /// A deleted volume has come back in its place. The copy goes to the trash.
+    Replaced,
 }
 
 /// A backup, restore or move. The leader carries it out, and a new leader resumes it.
@@ -125,6 +127,9 @@ pub struct OperationVolume {
     /// For a restore, the highest generation in the repository when the backup was selected.
     #[serde(default)]
     pub supersedes: u64,
+    /// Set if a restore takes the volume from the trash of the operation's node, instead of a backup.
+    #[serde(default)]
+    pub deleted: Option<crate::model::DeletedVolume>,
 }
 
 impl ClusterVolume {
@@ -146,9 +151,21 @@ impl VolumeReplica {
     }
 }
 
+impl OperationVolume {
+    /// Returns whether a restore has files for the volume. Otherwise its tasks get an empty one.
+    pub fn has_files_to_restore(&self) -> bool {
+        self.backup.is_some() || self.deleted.is_some()
+    }
+}
+
 impl VolumeOperation {
     pub fn is_finished(&self) -> bool {
         matches!(self.step, OperationStep::Completed | OperationStep::Failed)
+    }
+
+    /// Returns whether this restore takes its volumes from the trash.
+    pub fn is_undelete(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.deleted.is_some())
     }
 
     /// Returns whether the tasks that use the volumes must not run.

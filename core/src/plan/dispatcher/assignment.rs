@@ -6,7 +6,7 @@
 
 use super::tables::TablesDiff;
 use crate::{
-    data::volumes::{identity, writers::WriterLimits},
+    data::volumes::{anonymous, identity, writers::WriterLimits},
     model::{
         ContainerSpec, DataId, GenericAmount, GenericResources, Labels, LiveLimits, MountSource, NodeId,
         PROJECT_CHOSEN_LABEL, PROJECT_SEED_LABEL, PayloadContent, PayloadKey, PublishedPort,
@@ -83,6 +83,8 @@ pub struct TaskAssignment {
     /// Whether the node must report the task even if its status is unchanged, so that the managers can adopt it.
     pub awaits_report: bool,
     pub writer_limits: WriterLimits,
+    /// Whether the task's anonymous volumes belong to its replica. The node remembers this after the service is removed.
+    pub keeps_anonymous_volumes: bool,
 }
 
 /// Returns whether the task is assigned and must therefore be sent to its node.
@@ -133,6 +135,8 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
             ..task.clone()
         },
         awaits_report: task.is_disconnected(),
+        keeps_anonymous_volumes: service
+            .is_some_and(|service| anonymous::are_kept(view, service, &task.slot)),
         writer_limits: WriterLimits::of(view, service.map(AsRef::as_ref), task),
         service_name: service.map_or_else(String::new, |service| service.spec.name.clone()),
         stack_name: stack.map_or_else(String::new, |stack| stack.spec.name.clone()),

@@ -34,6 +34,8 @@ pub struct Sessions {
     /// The nodes with an open session, indexed by the networks and by the services that their tasks use.
     by_network: BTreeMap<NetworkId, BTreeSet<NodeId>>,
     by_service: BTreeMap<ServiceId, BTreeSet<NodeId>>,
+    /// The entry format of the last view. A newer one changes the assignments of all tasks.
+    format: u32,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,7 @@ struct SentTask {
     container_name: Option<String>,
     writer_limits: WriterLimits,
     default_pids_limit: Option<u64>,
+    format: u32,
 }
 
 impl SentTask {
@@ -74,6 +77,7 @@ impl SentTask {
             container_name: spec.and_then(container_name).cloned(),
             writer_limits: WriterLimits::of(view, service, task),
             default_pids_limit: view.default_pids_limit(),
+            format: view.version(),
             desired: task.desired,
             is_disconnected: task.is_disconnected(),
             not_before: task.not_before,
@@ -190,9 +194,11 @@ impl Sessions {
         self.mark_writers(view, batch, &mut touched);
         self.mark_networks(view, batch, &mut touched);
         self.mark_nodes(view, batch, &mut touched);
-        if batch.pools_changed || batch.pids_limit_changed {
+        let is_finalised = std::mem::replace(&mut self.format, view.version()) != view.version();
+        let affects_tasks = batch.pids_limit_changed || is_finalised;
+        if batch.pools_changed || affects_tasks {
             for node in self.nodes.keys() {
-                let tasks = view.tasks_on_node(node).take_while(|_| batch.pids_limit_changed);
+                let tasks = view.tasks_on_node(node).take_while(|_| affects_tasks);
                 let touched = touched.entry(node.clone()).or_default();
                 touched.tasks.extend(tasks.map(|task| task.id.clone()));
             }

@@ -111,6 +111,7 @@ fn status(state: TaskState, attempt: u32) -> TaskStatus {
         started: None,
         reason: None,
         oom_kills: 0,
+        has_anonymous_volumes: false,
     }
 }
 

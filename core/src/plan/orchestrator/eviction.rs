@@ -28,6 +28,8 @@ pub(crate) enum Eviction {
     PathMissing,
     VolumeHeld,
     DataReassigned,
+    /// Its replacement needs the replica's anonymous volume.
+    VolumeWanted,
 }
 
 impl Eviction {
@@ -49,6 +51,7 @@ impl Eviction {
             Self::PathMissing => "its node lacks a bound path that another node has",
             Self::VolumeHeld => "its volume is being backed up, restored or moved",
             Self::DataReassigned => "its data has been given to another service",
+            Self::VolumeWanted => "its replacement needs its anonymous volume",
             Self::AddressClaimed => "its address is reserved for a task of another service",
         }
     }
@@ -59,6 +62,7 @@ pub(crate) fn eviction_reason(view: &StoreView, task: &Task) -> Option<Eviction>
     match placement_eviction(view, task) {
         Some(eviction) if !eviction.is_planned() => Some(eviction),
         _ if writers::blocks_new_owner(view, task) => Some(Eviction::DataReassigned),
+        _ if writers::blocks_replacement(view, task) => Some(Eviction::VolumeWanted),
         planned => planned,
     }
 }

@@ -73,7 +73,7 @@ pub(crate) fn chain<'a>(view: &'a StoreView, service: &Service) -> Vec<&'a Arc<S
 /// Returns the service that must run on the node of this one's data, because this one shares its namespaces.
 pub(crate) fn data_anchor<'a>(view: &'a StoreView, service: &Service) -> Option<&'a Arc<Service>> {
     let anchor = chain(view, service).pop()?;
-    (!service.spec.mode.is_global() && volumes::has_data(view, &service.spec.task.container))
+    (!service.spec.mode.is_global() && volumes::has_data(view, &service.id, &service.spec.task.container))
         .then_some(anchor)
 }
 
@@ -257,7 +257,8 @@ pub(crate) fn has_lost_shared_container(view: &StoreView, task: &Task) -> bool {
 fn is_redundant(view: &StoreView, task: &Task) -> bool {
     let siblings = || view.tasks_of_service(&task.service).filter(|it| is_live(it));
     let is_replaceable = view.revision(&task.revision_key()).is_some_and(|it| {
-        it.task.restart.condition == RestartCondition::Any && !volumes::has_data(view, &it.task.container)
+        it.task.restart.condition == RestartCondition::Any
+            && !volumes::has_data(view, &task.service, &it.task.container)
     });
     if !is_replaceable
         || !view

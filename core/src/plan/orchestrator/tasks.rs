@@ -151,6 +151,7 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
             started: None,
             reason: None,
             oom_kills: 0,
+            has_anonymous_volumes: false,
         },
         attachments: Vec::new(),
         generic: GenericResources::new(),

@@ -30,6 +30,7 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> T
             started: Some(seconds(started)),
             reason: None,
             oom_kills: 0,
+            has_anonymous_volumes: false,
         },
         not_before: None,
         network_container: None,

@@ -223,7 +223,7 @@ impl<'a> Group<'a> {
         let is_movable = drain::is_movable(service)
             && service.stack.as_ref() == self.stack
             && container.shares_with().is_none()
-            && !volumes::has_data(view, container);
+            && !volumes::has_data(view, &service.id, container);
         let mut places = BTreeMap::new();
         for user in usage::users_of_service(view, view.service(&service.id)?) {
             places.insert(user.slot.clone(), (destination(view, &user), Mobility::Idle));

@@ -70,7 +70,7 @@ impl Requirements {
         } else {
             Vec::new()
         };
-        let has_data = !host_paths.is_empty() || volumes::has_data(view, container);
+        let has_data = !host_paths.is_empty() || volumes::has_data(view, &revision.key.service, container);
         for follower in service
             .into_iter()
             .flat_map(|service| host_paths::followers(view, service))

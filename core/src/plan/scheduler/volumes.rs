@@ -10,14 +10,20 @@ use super::{
 };
 use crate::{
     data::volumes::{
-        self, DataLocation, creation, holds,
+        self, DataLocation, anonymous, creation, holds, identity,
         placement::{self, DataPlacement},
     },
     model::{
-        Availability, DataName, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode,
-        constraint,
+        Availability, DataName, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, VolumeSlot,
+        WaitCode, constraint,
     },
-    plan::{draft::Draft, orchestrator::sharing},
+    plan::{
+        draft::Draft,
+        orchestrator::{
+            sharing,
+            tasks::{is_live, is_stopping},
+        },
+    },
     store::StoreView,
 };
 use std::{
@@ -79,6 +85,12 @@ impl Scheduler {
         } else {
             holds::wait_reason(draft.view(), task).map_or(VolumePlacement::Any, VolumePlacement::Wait)
         };
+        let placement = match placement {
+            VolumePlacement::Any => {
+                with_anonymous_volumes(&self.table, draft.view(), task, (requirements, draft.now))
+            }
+            decided => decided,
+        };
         match placement {
             VolumePlacement::Node(node) => {
                 let generic = self.place(&node, requirements);
@@ -101,7 +113,7 @@ pub(crate) fn diagnose(table: &NodeTable, view: &StoreView, task: &Task, now: Ti
         return preassigned_obstacle(table, view, (task, node), now);
     }
     let revision = view.revision(&task.revision_key())?;
-    if !volumes::has_data(view, &revision.task.container) {
+    if !volumes::has_data(view, &task.service, &revision.task.container) {
         return holds::wait_reason(view, task);
     }
     match choose(table, view, task, (&Requirements::of(view, revision), now)) {
@@ -194,6 +206,48 @@ fn choose(
     }
 }
 
+/// Returns a replica to the node that has its anonymous volumes, if that node can take it. Its task may write to them until it stops.
+fn with_anonymous_volumes(
+    table: &NodeTable,
+    view: &StoreView,
+    task: &Task,
+    (requirements, now): (&Requirements, Timestamp),
+) -> VolumePlacement {
+    let home = view.service(&task.service).and_then(|service| {
+        let found = service.volume_nodes.get(&identity::writer_number(&task.slot))?;
+        let is_written = found
+            .volumes
+            .iter()
+            .any(|name| anonymous::belongs_to(name, service, &task.slot));
+        (is_written || found.volumes.is_empty()).then_some((table.get(&found.node)?, is_written))
+    });
+    let Some((entry, is_written)) = home else {
+        return VolumePlacement::Any;
+    };
+    let node = &entry.node;
+    if (!is_written && entry.repeated_failures(&requirements.key) > 0)
+        || creation::obstacle(view, task, node).is_some()
+    {
+        return VolumePlacement::Any;
+    }
+    if filter::check(entry, requirements).is_ok() {
+        return VolumePlacement::Node(node.id.clone());
+    }
+    let mut slot = view.tasks_of_slot(&task.service, &task.slot);
+    let old = slot.find(|old| {
+        old.node.as_ref() == Some(&node.id) && (is_stopping(view, old) || (is_written && is_live(old)))
+    });
+    match old {
+        Some(old) if filter::check(&NodeInfo::of(view, node, Some(&old.id), now), requirements).is_ok() => {
+            let host = node.name();
+            VolumePlacement::Wait(format!(
+                "its anonymous volumes are on node {host}, where its predecessor must stop first"
+            ))
+        }
+        _ => VolumePlacement::Any,
+    }
+}
+
 /// Chooses a node for a task whose volumes no node has reported yet. Prefers the node on which the slot's
 /// previous task just ran, then one that meets the constraints of all services that share the volumes.
 fn preferred(
@@ -234,6 +288,22 @@ fn preferred(
 
 /// Describes where the data is, why that node cannot accept the task, and the user's options.
 fn describe_wait(
+    view: &StoreView,
+    location: &DataLocation,
+    node: &Node,
+    filter: Filter,
+    requirements: &Requirements,
+) -> String {
+    let text = describe_obstacle(view, location, node, filter, requirements);
+    if VolumeSlot::of_volume(&location.volume).is_none() {
+        return text;
+    }
+    format!(
+        "{text}. If its files are dispensable, list its path in x-shoal.ephemeral, and the task starts elsewhere"
+    )
+}
+
+fn describe_obstacle(
     view: &StoreView,
     location: &DataLocation,
     node: &Node,

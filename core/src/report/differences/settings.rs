@@ -87,6 +87,8 @@ struct Declared {
 impl Declared {
     fn of(spec: &StackSpec) -> Self {
         let StackSpec {
+            // The review reports one that is missing.
+            external_volumes: _,
             name: stack,
             services: _,
             networks,

@@ -134,6 +134,7 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
             started: None,
             reason: None,
             oom_kills: 0,
+            has_anonymous_volumes: false,
         },
         not_before: None,
         sequence: 1,

@@ -1,10 +1,10 @@
 //! Missing or split data, second writers, and backups that fail or are late.
 
-use super::{Problem, Subject};
+use super::{Problem, Subject, sharing};
 use crate::{
     data::volumes::{self, backups, identity},
     model::{BackupStatus, DataName, Node, NodeState, calendar::format_utc},
-    request::second_writers,
+    request::{limits::MAX_VOLUME_RECORDS, second_writers},
     store::StoreView,
 };
 
@@ -38,6 +38,23 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
             Subject::Volume(name.clone()).has("data-missing", format!("node {} cannot find it", node.name()), step)
         }));
         problems.extend(second_copies(view, node));
+        problems.extend(sharing::of_writers(view, node));
+        let records = node.description.iter().flat_map(|it| &it.data);
+        problems
+            .extend(records.filter_map(|(name, record)| sharing::of_left_volume(view, node, name, record)));
+    }
+    problems.extend(
+        view.services()
+            .flat_map(|service| sharing::of_replicas(view, service)),
+    );
+    if view.cluster_volumes().count() >= MAX_VOLUME_RECORDS {
+        let cause =
+            format!("it has records of {MAX_VOLUME_RECORDS} volumes, so no further volume is backed up");
+        problems.push(Subject::Cluster.has(
+            "volume-limit",
+            cause,
+            "remove old records with `shoal volume forget`",
+        ));
     }
     let stacks = view.stacks().filter(|stack| !stack.history.is_empty());
     problems.extend(

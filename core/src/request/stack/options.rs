@@ -2,13 +2,16 @@
 
 use super::{Deploy, Skip, is_replaced};
 use crate::{
-    model::{PayloadContent, PayloadKind, PayloadSpec, STACK_LABEL, Service, StackSpec, StopOptions, Task},
+    model::{
+        Payload, PayloadContent, PayloadKind, PayloadSpec, STACK_LABEL, Service, StackSpec, StopOptions, Task,
+    },
     request::{
         StackAction, lifecycle, payload,
         rejection::Rejection,
         transaction::{PlanResult, Transaction},
         validate,
     },
+    store::user_scope::payload_stack,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -87,10 +90,19 @@ impl DeployOptions {
 }
 
 impl Deploy<'_> {
-    /// Creates the generated secrets that do not exist. They outlive the stack.
+    /// Creates the generated secrets that do not exist, and marks those that an earlier file has supplied. They outlive the stack.
     pub(super) fn generate_secrets(&self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         for (name, content) in &self.options.generated {
-            if tx.view.payload_by_name(PayloadKind::Secret, name).is_none() {
+            if let Some(existing) = tx.view.payload_by_name(PayloadKind::Secret, name) {
+                if !existing.spec.is_generated() && payload_stack(&tx.view, existing) == self.spec.name {
+                    let mut adopted = Payload::clone(existing);
+                    adopted
+                        .spec
+                        .labels
+                        .insert(PayloadSpec::GENERATED.to_owned(), "true".to_owned());
+                    tx.put(adopted);
+                }
+            } else {
                 let spec = PayloadSpec {
                     kind: PayloadKind::Secret,
                     name: name.clone(),

@@ -2,12 +2,13 @@
 
 use super::{Deploy, own_payloads, prefix_field};
 use crate::{
-    model::{PayloadContent, PayloadKind, PayloadSpec, StackPayload},
+    model::{Payload, PayloadContent, PayloadKind, PayloadSpec, Stack, StackPayload},
     request::{
         payload,
         rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
     },
+    store::user_scope::payload_stack,
 };
 use std::collections::BTreeSet;
 
@@ -51,7 +52,9 @@ impl Deploy<'_> {
             };
             return payload::insert(tx, spec, content, Some(self.id)).map(|_| ());
         };
-        if current.stack.as_ref() != Some(self.id) {
+        // A secret that `down` has kept still has its stack's label.
+        let is_left = current.stack.is_none() && payload_stack(tx.base(), &current) == self.spec.name;
+        if current.stack.as_ref() != Some(self.id) && !is_left {
             let message = format!(
                 "there is already a {kind} {:?}, which does not belong to this stack",
                 spec.name
@@ -59,7 +62,14 @@ impl Deploy<'_> {
             return Err(Rejection::new(RejectionCode::Conflict, message)
                 .with_hint("rename it, declare it external, or remove that one"));
         }
-        payload::apply_update(tx, &current, spec, content);
+        let adopted = Payload {
+            stack: Some(self.id.clone()),
+            ..Payload::clone(&current)
+        };
+        if is_left {
+            tx.put(adopted.clone());
+        }
+        payload::apply_update(tx, &adopted, spec, content);
         Ok(())
     }
 
@@ -82,10 +92,26 @@ impl Deploy<'_> {
         let named: BTreeSet<_> = declared.collect();
         let in_use = payload::in_use(&tx.view);
         for payload in own_payloads(tx.base(), self.id) {
-            let is_needed = in_use.contains(&payload.id) || payload.spec.is_generated();
+            let stack = tx.base().stack(self.id);
+            let is_needed =
+                in_use.contains(&payload.id) || !stack.is_some_and(|stack| is_reproducible(stack, &payload));
             if !named.contains(&(payload.spec.kind, &payload.spec.name)) && !is_needed {
                 payload::delete(tx, &payload);
             }
         }
     }
+}
+
+/// Returns whether a deploy could create the payload again. The cluster has the only copy of any other secret, such as a generated
+/// one, or one that a user has prepared for a later release.
+pub(super) fn is_reproducible(stack: &Stack, payload: &Payload) -> bool {
+    let files = stack
+        .history
+        .iter()
+        .map(|revision| &revision.spec)
+        .chain([&stack.spec]);
+    let mut declared = files.flat_map(|file| file.secrets.values());
+    let is_from_file =
+        declared.any(|own| matches!(own, StackPayload::Own { spec, .. } if spec.name == payload.spec.name));
+    payload.spec.kind == PayloadKind::Config || (is_from_file && !payload.spec.is_generated())
 }

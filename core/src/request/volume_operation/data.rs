@@ -13,7 +13,11 @@ use crate::{
 pub(super) fn prepare(tx: &mut Transaction<'_>, operation: &mut VolumeOperation) -> PlanResult<()> {
     let view = tx.base();
     let target = resolve::node(view, operation.node.as_str())?;
-    for volume in &mut operation.volumes {
+    for volume in operation
+        .volumes
+        .iter_mut()
+        .filter(|volume| volume.deleted.is_none())
+    {
         let source = volume.source.as_ref().and_then(|id| view.node(id));
         volume.data = source.and_then(|node| identity::of(node, &volume.name)).cloned();
         match operation.kind {

@@ -9,10 +9,11 @@ use crate::{
     model::{
         Backup, BackupPolicy, BackupStatus, Node, NodeId, OperationId, OperationKind, OperationStep,
         OperationVolume, RestorePoint, Service, StaleCopy, StaleReason, VolumeNode, VolumeOperation,
-        WallTime,
+        VolumeReplica, VolumeSlot, WallTime,
     },
     plan::dependencies::completion,
     request::{
+        data_secrets,
         rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
         volume_record::{add_stale, edit, edit_status, identify, place},
@@ -104,7 +105,12 @@ pub(in crate::request) fn advance(
         OperationProgress::Complete { backups, warning } => {
             set_stalled(tx, &operation, false);
             complete(tx, &mut operation, backups)?;
-            let warnings = [warning.clone(), outdate_migrations(tx, &operation)];
+            let mut warnings = vec![warning.clone(), outdate_migrations(tx, &operation)];
+            if operation.kind == OperationKind::Restore {
+                for volume in operation.volumes.iter().filter(|volume| !is_copy(volume)) {
+                    warnings.extend(data_secrets::follow_restore(tx, volume));
+                }
+            }
             let warnings = Vec::from_iter(warnings.into_iter().filter(|text| !text.is_empty()));
             (operation.step, operation.error) = (OperationStep::Completed, one_line(&warnings.join("; ")));
         }
@@ -308,17 +314,12 @@ fn complete(tx: &mut Transaction<'_>, operation: &mut VolumeOperation, backups: 
             }),
             OperationKind::Restore | OperationKind::Move => {
                 let target = resolve::node(tx.base(), operation.node.as_str())?;
-                let is_move = operation.kind == OperationKind::Move;
-                install(
-                    tx,
-                    volume,
-                    target,
-                    if is_move {
-                        StaleReason::Moved
-                    } else {
-                        StaleReason::Diverged
-                    },
-                )?;
+                let reason = match operation.kind {
+                    OperationKind::Move => StaleReason::Moved,
+                    _ if volume.deleted.is_some() => StaleReason::Replaced,
+                    _ => StaleReason::Diverged,
+                };
+                install(tx, volume, target, reason)?;
             }
         }
     }
@@ -334,7 +335,7 @@ fn install(
 ) -> PlanResult<()> {
     let view = tx.base();
     let name = &volume.name;
-    let has_data = reason == StaleReason::Moved || volume.backup.is_some();
+    let has_data = reason == StaleReason::Moved || volume.has_files_to_restore();
     if has_data && !volumes::reports(target, name) {
         let message = format!("node {} has not reported volume {name}", target.name());
         return Err(Rejection::new(RejectionCode::NotFound, message));
@@ -346,6 +347,13 @@ fn install(
     edit(tx, name, |record| {
         record.stale.retain(|copy| copy.node != target.id);
         if has_data {
+            // The replaced copy may have begun a repository of its own.
+            let is_replaced = |replica: &VolumeReplica| {
+                volume.deleted.is_some() && Some(&replica.node) == volume.source.as_ref()
+            };
+            record
+                .replicas
+                .retain(|number, replica| *number == volume.replica || !is_replaced(replica));
             place(record, volume.replica, target, BackupStatus::starting(now));
             identify(record, volume.replica, volume.data.as_ref(), now);
         } else {
@@ -420,23 +428,25 @@ pub(in crate::request) fn redirect_tasks(
     source: &NodeId,
     target: &NodeId,
 ) {
-    let follows = |node: &VolumeNode| {
-        node.node == *source && node.volumes.iter().any(|it| Path::new(it).starts_with(name))
+    let follows = |service: &str, number: u32, found: &VolumeNode| {
+        let is_own = VolumeSlot::of_volume(name) == Some(VolumeSlot { service, number });
+        found.node == *source && (is_own || found.volumes.iter().any(|it| Path::new(it).starts_with(name)))
     };
     let services: Vec<_> = tx
         .view
         .services()
-        .filter(|service| service.volume_nodes.values().any(follows))
+        .filter(|service| {
+            let mut locations = service.volume_nodes.iter();
+            locations.any(|(number, found)| follows(&service.spec.name, *number, found))
+        })
         .cloned()
         .collect();
     for service in services {
         let mut service = Service::clone(&service);
-        for location in service
-            .volume_nodes
-            .values_mut()
-            .filter(|location| follows(location))
-        {
-            location.node = target.clone();
+        for (number, location) in &mut service.volume_nodes {
+            if follows(&service.spec.name, *number, location) {
+                location.node = target.clone();
+            }
         }
         tx.put(service);
     }

@@ -238,11 +238,15 @@ fn restored_volume(view: &StoreView, volume: &RestoredVolume) -> PlanResult<Oper
     let (policy, repository, backup) = match &volume.backup {
         Some((store, repository, backup)) => {
             backups::check_store_exists(view, store)?;
-            (
-                Some(BackupPolicy::new(store.clone())),
-                repository.clone(),
-                Some(backup.clone()),
-            )
+            let mut policies = backups::policies(view);
+            let current = source
+                .as_ref()
+                .and_then(|node| policies.remove(node)?.remove(name));
+            let policy = BackupPolicy {
+                exclude: current.map(|policy| policy.exclude).unwrap_or_default(),
+                ..BackupPolicy::new(store.clone())
+            };
+            (Some(policy), repository.clone(), Some(backup.clone()))
         }
         None => (None, backups::repository_path(name, 0), None),
     };
@@ -280,7 +284,7 @@ fn check_replaceable(view: &StoreView, target: &Node, names: &BTreeSet<String>) 
 
 /// Returns the named node if the volumes' tasks can run there, or else one on which they can: the lost source's
 /// namesake, or the least loaded of those for which the fewest other replicas must move.
-fn choose_target<'a>(
+pub(super) fn choose_target<'a>(
     tx: &Transaction<'a>,
     (names, users): (&BTreeSet<String>, &[DataUser<'_>]),
     (source, is_leaving): (Option<&NodeId>, bool),

@@ -1,14 +1,19 @@
-//! Finds the anonymous volumes that a deploy deletes, although their tasks have written to them.
+//! Finds what a request does to anonymous volumes: those that it deletes or leaves behind, and those that it begins to keep.
+//!
+//! A node reports a replica's volume once it is written to. Until an upgrade is finalised, the volumes still end with their
+//! containers, so the nodes are asked about those.
 
 use super::{DataReview, Survey};
 use crate::{
-    model::{NodeId, Service, TaskState},
+    data::volumes::{anonymous, databases, replicas},
+    model::{ContainerSpec, NodeId, Service, Slot, TaskState, VolumeSlot},
     plan::orchestrator::sharing,
     review::{Finding, FindingCode},
+    store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the running containers that the deploy replaces or removes, by node.
+/// Returns the running containers whose anonymous volumes the request deletes, by node.
 pub(super) fn containers(review: &DataReview<'_>) -> BTreeMap<NodeId, BTreeSet<String>> {
     let mut by_node = BTreeMap::<_, BTreeSet<_>>::new();
     for (node, container) in replaced(review).flat_map(|service| running(review, service)) {
@@ -17,33 +22,213 @@ pub(super) fn containers(review: &DataReview<'_>) -> BTreeMap<NodeId, BTreeSet<S
     by_node
 }
 
-pub(super) fn findings(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding> {
-    let describe = |service: &Service| {
-        let file = running(review, service)
-            .find_map(|(node, container)| survey.nodes.get(node)?.anonymous_files.get(container))?;
-        let name = &service.spec.name;
-        let message = format!(
-            "this deletes an anonymous volume to which {name} has written files such as {file:?}; save them with `shoal cp` \
-             and mount a named volume there, or a tmpfs if they are temporary"
-        );
-        Some(FindingCode::DataDiscarded.about(name, message))
+/// Returns the containers whose image's `VOLUME` paths matter.
+pub(super) fn images<'a>(review: &'a DataReview<'_>) -> impl Iterator<Item = &'a ContainerSpec> {
+    let matters = |service: &&&Service| {
+        let Some(old) = review.before.service(&service.id) else {
+            return can_tie(review.after, service);
+        };
+        let is_written = !anonymous::of_service(review.before, old).is_empty();
+        (is_written && old.revision != service.revision)
+            || (may_gain_volume(old, service) && can_tie(review.after, service))
     };
-    replaced(review).filter_map(describe).collect()
+    review
+        .services
+        .iter()
+        .filter(matters)
+        .map(|service| &service.spec.task.container)
 }
 
-/// Returns the old state of the services that lose all their tasks.
+/// Returns whether a new image may give the service its first anonymous volume. With any volume, its node would be recorded.
+fn may_gain_volume(old: &Service, service: &Service) -> bool {
+    old.volume_nodes.is_empty() && !has_same_image(&old.spec.task.container, &service.spec.task.container)
+}
+
+pub(super) fn findings(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding> {
+    let mut findings =
+        Vec::from_iter(replaced(review).filter_map(|service| discarded(review, service, survey)));
+    for old in removed(review) {
+        findings.extend(of_removal(review.before, old));
+    }
+    for service in &review.services {
+        match review.before.service(&service.id) {
+            Some(old) => findings.extend(of_update(review, old, service, survey)),
+            None => findings.extend(tie(review.after, service, paths(service, survey))),
+        }
+    }
+    findings
+}
+
+/// Returns the paths at which the service's containers get their replica's anonymous volumes, as far as the survey shows.
+pub(super) fn paths<'a>(service: &'a Service, survey: &'a Survey) -> BTreeSet<&'a str> {
+    let container = &service.spec.task.container;
+    let mounted = container
+        .mounts
+        .iter()
+        .filter(|mount| anonymous::is_replica_mount(&mount.source));
+    let declared = survey.images.get(&container.image).into_iter().flatten();
+    let all = mounted
+        .map(|mount| &mount.target)
+        .chain(declared)
+        .map(|path| trim(path));
+    let replaced = BTreeSet::from_iter(anonymous::replaced_paths(container).map(|path| trim(path)));
+    all.filter(|path| !replaced.contains(path)).collect()
+}
+
+fn trim(path: &str) -> &str {
+    path.trim_end_matches('/')
+}
+
+fn has_same_image(one: &ContainerSpec, other: &ContainerSpec) -> bool {
+    match one.image_digest.as_ref().zip(other.image_digest.as_ref()) {
+        Some((one, other)) => one == other,
+        None => one.image == other.image,
+    }
+}
+
+/// Returns whether a written anonymous volume would tie the service to a node. A laptop has only one.
+fn can_tie(view: &StoreView, service: &Service) -> bool {
+    anonymous::are_kept(view, service, &Slot::Replica(1))
+        && replicas::max_tasks(service) <= 1
+        && !service.spec.task.container.keeps_files()
+}
+
+fn tie(view: &StoreView, service: &Service, paths: BTreeSet<&str>) -> Option<Finding> {
+    let first = paths.first()?;
+    let name = &service.spec.name;
+    let message = format!(
+        "{name} has an anonymous volume at {}; once it writes there, that is data and ties the service to its node. Mount a \
+         named volume there, or set `x-shoal: {{ephemeral: [{first}]}}` if the files are dispensable",
+        Vec::from_iter(paths.iter().copied()).join(", ")
+    );
+    can_tie(view, service).then(|| FindingCode::TiedToNode.about(name, message))
+}
+
+fn of_update(review: &DataReview<'_>, old: &Service, service: &Service, survey: &Survey) -> Vec<Finding> {
+    let [before, after] = [old, service].map(|service| &service.spec.task.container);
+    let name = &service.spec.name;
+    let paths = paths(service, survey);
+    let written = anonymous::of_service(review.before, old);
+    let has_new_image = !has_same_image(before, after);
+    let mut findings = Vec::new();
+    for volume in &written {
+        let Some(replica) = VolumeSlot::of_volume(volume) else {
+            continue;
+        };
+        let is_at = |path: &str| replica.volume(path) == *volume;
+        if after.lifecycle.ephemeral.iter().any(|path| is_at(path)) {
+            let message = format!(
+                "{name} no longer uses its anonymous volume {volume}, which stays until the service is removed"
+            );
+            findings.push(FindingCode::DataUnused.about(volume, message));
+        } else if let Some(path) = anonymous::replaced_paths(after).find(|path| is_at(path)) {
+            let message = format!(
+                "{name} gets another mount at {path}, and leaves the files of its anonymous volume behind; to take them along, \
+                 first stop it and run `shoal volume export {volume} | shoal volume import NAME`"
+            );
+            findings.extend(
+                (!has_arrived(review.before, after, path))
+                    .then(|| FindingCode::DataReplaced.about(volume, message)),
+            );
+        } else if let Some(path) = paths.iter().find(|path| is_at(path)) {
+            let message = format!(
+                "{name} keeps its anonymous volume at {path}, which hides the files that its new image has there; if they must \
+                 come from the image, set `x-shoal: {{ephemeral: [{path}]}}`, and otherwise mount a named volume there"
+            );
+            let hides = has_new_image && databases::folder(review.before, volume).is_none();
+            findings.extend(hides.then(|| FindingCode::FilesHidden.about(name, message)));
+        } else if survey.images.contains_key(&after.image)
+            && (has_new_image || before.mounts.iter().any(|mount| is_at(&mount.target)))
+        {
+            let message = format!(
+                "{name} no longer mounts its anonymous volume {volume}, because neither its image nor its spec has that path; the \
+                 files are kept, but not used"
+            );
+            findings.push(FindingCode::DataUnmounted.about(volume, message));
+        }
+    }
+    findings.dedup_by(|one, other| one.message == other.message);
+    if may_gain_volume(old, service) {
+        findings.extend(tie(review.after, service, paths));
+    }
+    findings
+}
+
+/// Returns whether the container mounts a named volume at `path` that has files already, as after an import.
+fn has_arrived(view: &StoreView, container: &ContainerSpec, path: &str) -> bool {
+    let mounts = container.mounts.iter().filter(|mount| mount.target == path);
+    let mut names = mounts.filter_map(replicas::common_volume);
+    names.any(|name| {
+        view.nodes()
+            .any(|node| crate::data::volumes::may_be_filled(view, node, name))
+    })
+}
+
+fn of_removal(view: &StoreView, service: &Service) -> Option<Finding> {
+    let volume = anonymous::of_service(view, service).pop_first()?;
+    let name = &service.spec.name;
+    if service.spec.task.container.keeps_files() {
+        let message = format!("{name} is removed, and its anonymous volume {volume} is kept");
+        return Some(FindingCode::DataUnused.about(volume, message));
+    }
+    let message = format!(
+        "{name} is removed, which deletes the anonymous volume {volume} that it has written to; `shoal volume undelete` brings \
+         it back for a while, but only for a service of that name"
+    );
+    Some(FindingCode::DataDiscarded.about(name, message))
+}
+
+fn discarded(review: &DataReview<'_>, service: &Service, survey: &Survey) -> Option<Finding> {
+    let file = running(review, service)
+        .find_map(|(node, container)| survey.nodes.get(node)?.anonymous_files.get(container))?;
+    let name = &service.spec.name;
+    let message = format!(
+        "this deletes an anonymous volume to which {name} has written files such as {file:?}; save them with `shoal cp` \
+         and mount a named volume there, or a tmpfs if they are temporary. After `shoal cluster finalize`, replicas keep such volumes"
+    );
+    Some(FindingCode::DataDiscarded.about(name, message))
+}
+
+/// Returns the old state of the services that the request may have changed.
+fn old_services<'a>(review: &'a DataReview<'_>) -> Vec<&'a Service> {
+    match review.stack {
+        Some(stack) if review.is_deploy => review
+            .before
+            .services_of_stack(&stack.id)
+            .map(AsRef::as_ref)
+            .collect(),
+        Some(_) | None => {
+            let old = review
+                .services
+                .iter()
+                .filter_map(|service| review.before.service(&service.id));
+            old.map(AsRef::as_ref).collect()
+        }
+    }
+}
+
+fn removed<'a>(review: &'a DataReview<'_>) -> impl Iterator<Item = &'a Service> {
+    let is_gone = |old: &&Service| {
+        review
+            .after
+            .service(&old.id)
+            .is_none_or(|new| new.removal.is_some())
+    };
+    old_services(review)
+        .into_iter()
+        .filter(|old| old.removal.is_none())
+        .filter(is_gone)
+}
+
+/// Returns the old state of the services that lose all their tasks, and their anonymous volumes with them.
 fn replaced<'a>(review: &'a DataReview<'_>) -> impl Iterator<Item = &'a Service> {
     let is_replaced = |old: &Service| {
         let new = review.after.service(&old.id);
         new.is_none_or(|new| new.revision != old.revision || new.spec.mode.replicas() == Some(0))
     };
-    let stack = if review.is_deploy { review.stack } else { None };
-    let services = stack
-        .into_iter()
-        .flat_map(|stack| review.before.services_of_stack(&stack.id))
-        .map(|service| &**service);
-    services.filter(move |service| {
+    old_services(review).into_iter().filter(move |service| {
         !service.spec.mode.is_job()
+            && !anonymous::are_kept(review.before, service, &Slot::Replica(1))
             && (is_replaced(service)
                 || sharing::chain(review.before, service)
                     .iter()

@@ -6,15 +6,14 @@ use super::{
     subject,
 };
 use crate::{
-    data::volumes::{backups::stack_policies, policy::default_policy, raw_names},
+    data::volumes::{anonymous, backups::stack_policies, policy::default_policy, raw_names},
     model::{
-        BackupHooks, BackupPolicy, ContainerSpec, DataName, HostPath, MountSource, Service, Slot, StackSpec,
-        VolumeDriver, templates,
+        BackupHooks, BackupPolicy, DataName, HostPath, Service, Slot, StackSpec, VolumeDriver, templates,
     },
     review::{Finding, FindingCode},
     store::StoreView,
 };
-use std::{collections::BTreeSet, path::Path};
+use std::collections::BTreeSet;
 
 /// Returns a warning if the policy's store accepts no backups.
 pub fn of_store(view: &StoreView, policy: &BackupPolicy) -> Option<String> {
@@ -53,10 +52,19 @@ pub fn of_volume_policy(view: &StoreView, name: &str, policy: &BackupPolicy, is_
     warnings
 }
 
-/// Returns whether the stack's file asks for backups of a container's data.
-pub(super) fn expects_backups(stack: &StackSpec, container: &ContainerSpec) -> bool {
-    stack.backups.default.is_some()
-        || raw_names(container).any(|name| stack.backups.volumes.contains_key(name))
+/// Returns whether the stack's file asks for backups of the service's data, which would leave out its anonymous volumes.
+pub(super) fn misses_anonymous_volumes(review: &DataReview<'_>, service: &Service) -> bool {
+    let Some(backups) = review.stack.map(|stack| &stack.spec.backups) else {
+        return false;
+    };
+    let is_data =
+        anonymous::are_kept(review.after, service, &Slot::Replica(1)) && anonymous::is_single(service);
+    let mut names = raw_names(&service.spec.task.container);
+    match &backups.default {
+        Some(_) if is_data => false,
+        Some(policy) if *policy != default_policy() => true,
+        Some(_) | None => names.any(|name| backups.volumes.contains_key(name)),
+    }
 }
 
 pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding> {
@@ -86,21 +94,31 @@ pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding
     for service in review
         .services
         .iter()
-        .filter(|service| expects_backups(stack, &service.spec.task.container))
+        .filter(|service| misses_anonymous_volumes(review, service))
     {
-        warnings.extend(anonymous_targets(service, survey).into_iter().map(|target| {
+        warnings.extend(super::anonymous::paths(service, survey).into_iter().map(|target| {
             let message = format!(
-                "{target} of service {} is not backed up: it is an anonymous volume, which is deleted with its task; \
-                 mount a named volume there",
+                "{target} of service {} is not backed up: it is an anonymous volume; mount a named volume there, or list the \
+                 path in x-shoal.ephemeral",
                 service.spec.name
             );
-FindingCode::NotBackedUp.about(&service.spec.name, message)
+            FindingCode::NotBackedUp.about(&service.spec.name, message)
         }));
     }
     if review.is_deploy {
+        let has_anonymous = |service: &&&Service| {
+            !super::anonymous::paths(service, survey).is_empty()
+                || !anonymous::of_service(view, service).is_empty()
+        };
+        let with_anonymous = review
+            .peers
+            .iter()
+            .filter(|service| anonymous::is_single(service))
+            .filter(has_anonymous);
+        let with_anonymous = BTreeSet::from_iter(with_anonymous.map(|service| &service.spec.name));
         let texts = stack_policies(stack)
             .filter_map(|policy| of_store(view, policy))
-            .chain(unused_settings(stack, &all));
+            .chain(unused_settings(stack, &all, &with_anonymous));
         warnings.extend(texts.map(|text| FindingCode::NotBackedUp.about(&stack.name, text)));
     }
     warnings.into_iter().collect()
@@ -146,28 +164,12 @@ fn not_on_disk(name: &str, reason: &str) -> String {
     )
 }
 
-/// Returns the paths in the service's containers that get an anonymous volume.
-fn anonymous_targets<'a>(service: &'a Service, survey: &'a Survey) -> Vec<&'a String> {
-    let container = &service.spec.task.container;
-    let mounted = container.mounts.iter().filter(|it| {
-        matches!(it.source, MountSource::Volume { name: None, .. }) && it.source.tmpfs_options().is_none()
-    });
-    let is_free = |path: &&String| {
-        container
-            .mounts
-            .iter()
-            .all(|it| Path::new(&it.target) != Path::new(path))
-    };
-    let of_image = survey
-        .images
-        .get(&container.image)
-        .into_iter()
-        .flatten()
-        .filter(is_free);
-    mounted.map(|it| &it.target).chain(of_image).collect()
-}
-
-fn unused_settings(stack: &StackSpec, mounts: &[DataMount<'_>]) -> Vec<String> {
+/// `with_anonymous` has the services whose anonymous volumes are data.
+fn unused_settings(
+    stack: &StackSpec,
+    mounts: &[DataMount<'_>],
+    with_anonymous: &BTreeSet<&String>,
+) -> Vec<String> {
     let backups = &stack.backups;
     let is_covered = |it: &&DataMount<'_>| {
         it.external.is_none() && !(DataName::parse(it.name).is_folder() && it.mount.read_only)
@@ -176,6 +178,7 @@ fn unused_settings(stack: &StackSpec, mounts: &[DataMount<'_>]) -> Vec<String> {
         .iter()
         .filter(is_covered)
         .map(|it| &it.service.spec.name)
+        .chain(with_anonymous.iter().copied())
         .collect();
     let is_requested = backups
         .default
@@ -202,9 +205,10 @@ fn unused_settings(stack: &StackSpec, mounts: &[DataMount<'_>]) -> Vec<String> {
         .filter(|(_, hooks)| **hooks != BackupHooks::default())
         .map(|(name, _)| format!("{}_{name}", stack.name))
         .filter(|service| {
-            !mounts
-                .iter()
-                .any(|it| it.service.spec.name == *service && it.external.is_none())
+            !with_anonymous.contains(service)
+                && !mounts
+                    .iter()
+                    .any(|it| it.service.spec.name == *service && it.external.is_none())
         })
         .map(|service| {
             format!(

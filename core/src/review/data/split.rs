@@ -1,7 +1,7 @@
 //! Warns of data that tasks would share on one machine, but of which each node gets a separate copy.
 //!
-//! The rules mirror `volumes::sharing`: services that mount the same data run replica 1 with replica 1, and a project
-//! folder keeps all their replicas together.
+//! The rules mirror `volumes::sharing` and `volumes::replicas`: services that mount the same data run replica 1 with replica 1, and a
+//! project folder or a common volume keeps all their replicas together.
 
 use super::{DataReview, Survey, mounts::DataMount, subject};
 use crate::{
@@ -11,6 +11,7 @@ use crate::{
             creation, identity, is_allowed, names,
             placement::{self, DataPlacement},
             project_volumes,
+            replicas::{self, max_tasks},
         },
     },
     model::{Availability, DataName, HostPath, MountSource, Node, Service, Slot, constraint},
@@ -57,9 +58,19 @@ pub(super) fn findings(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding>
     warnings
 }
 
-/// Describes why the scheduler will find no node that has all the data of the service's first replica.
+/// Describes why the scheduler will find no node for the first of the service's replicas that has such an obstacle.
 fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
-    let slot = Slot::Replica(1);
+    let others = service
+        .volume_nodes
+        .keys()
+        .copied()
+        .filter(|number| (2..=max_tasks(service)).contains(number));
+    [1].into_iter()
+        .chain(others)
+        .find_map(|number| unreachable_in_slot(view, service, Slot::Replica(number)))
+}
+
+fn unreachable_in_slot(view: &StoreView, service: &Service, slot: Slot) -> Option<String> {
     let spec = &service.spec.task;
     let name = &service.spec.name;
     let names = names(view, (&service.id, &slot), None, spec);
@@ -81,9 +92,13 @@ fn unreachable_data(view: &StoreView, service: &Service) -> Option<String> {
         let first = location.volume;
         let here = node.name();
         if !is_allowed(node, spec) {
+            let copies = replicas::copies(view, service, &first);
+            let remedy = match copies.iter().find(|other| is_allowed(other, spec)) {
+                Some(kept) => replicas::describe_joining(service, &first, node, kept),
+                None => format!("use `shoal volume move {first}`"),
+            };
             return Some(format!(
-                "{name} mounts {first} on node {here}, which its constraints exclude, so its task waits; use \
-                 `shoal volume move {first}`"
+                "{name} mounts {first} on node {here}, which its constraints exclude, so its task waits; {remedy}"
             ));
         }
         let elsewhere = |data| creation::meant_copy(view, service, &slot, spec, node, data);
@@ -120,9 +135,11 @@ impl<'a> Layout<'a> {
                     .iter()
                     .all(|user| group.iter().any(|it| it.id == user.service.id))
                     && (group.iter().any(|it| self.has_project_folder(it))
-                        || users
-                            .iter()
-                            .all(|it| max_tasks(it.service) == 1 || self.anchor(it.service).is_some())))
+                        || users.iter().all(|it| {
+                            max_tasks(it.service) == 1
+                                || self.anchor(it.service).is_some()
+                                || self.shares_volume(it.service)
+                        })))
         };
         let nodes = || {
             BTreeSet::from_iter(
@@ -195,6 +212,10 @@ impl<'a> Layout<'a> {
                 .all(|node| self.state(node, name) != Some(HostPath::Present))
     }
 
+    fn shares_volume(&self, service: &Service) -> bool {
+        replicas::shared_volume(self.review.after, service, &service.spec.task).is_some()
+    }
+
     fn has_project_folder(&self, service: &Service) -> bool {
         let container = &service.spec.task.container;
         project_volumes(container).next().is_some()
@@ -235,11 +256,6 @@ impl<'a> Layout<'a> {
             .map(|it| it.state)
             .or_else(|| host_paths::state(node, path))
     }
-}
-
-fn max_tasks(service: &Service) -> u32 {
-    let scaled = service.spec.automation.autoscale.map(|it| it.max);
-    scaled.or(service.spec.mode.replicas()).unwrap_or(u32::MAX)
 }
 
 /// Returns whether a template gives each task or node its own files.

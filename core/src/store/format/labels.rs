@@ -19,6 +19,7 @@ pub(crate) const HOOK_OF: &str = "shoal.hook";
 pub(crate) const REMOVE_AT_END: &str = "shoal.remove-at-end";
 pub(crate) const KEEPS_FILES: &str = "shoal.keeps-files";
 const AWAITS_CLIENT: &str = "shoal.awaits-client";
+const EPHEMERAL: &str = "shoal.ephemeral";
 const IMPLICIT: &str = "shoal.alone";
 const UPGRADED_AT: &str = "shoal.upgraded-at";
 
@@ -85,13 +86,18 @@ impl ContainerLifecycle {
         let Self {
             kept_files,
             awaits_client,
+            ephemeral,
         } = self;
+        let paths = Vec::from_iter(ephemeral).join(":");
+        insert(labels, EPHEMERAL, (!paths.is_empty()).then_some(paths));
         insert(labels, KEEPS_FILES, kept_files);
         insert(labels, AWAITS_CLIENT, awaits_client.then_some(""));
     }
 
     fn decode(labels: &mut Labels) -> Self {
+        let paths = labels.remove(EPHEMERAL).unwrap_or_default();
         Self {
+            ephemeral: paths.split_terminator(':').map(str::to_owned).collect(),
             kept_files: labels.remove(KEEPS_FILES),
             awaits_client: labels.remove(AWAITS_CLIENT).is_some(),
         }

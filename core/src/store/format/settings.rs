@@ -3,9 +3,9 @@
 //! A test of `shoal-api` fails until a field that is added to a spec has a row here. A client that states no format is older
 //! than the previous release, so the rows of that release's format protect their settings from such a client.
 
-use super::PREVIOUS_RELEASE;
+use super::{KEPT_DATA, PREVIOUS_RELEASE};
 use crate::{
-    model::{AutomationSpec, ClusterSpec, RouteOptions, ServiceSpec, TaskSpec, UserNamespace},
+    model::{AutomationSpec, ClusterSpec, RouteOptions, ServiceSpec, StaleReason, TaskSpec, UserNamespace},
     store::Object,
 };
 
@@ -23,6 +23,16 @@ pub(super) fn of_object(object: &Object) -> Vec<Setting> {
         Object::Service(service) => of_service(&service.spec),
         Object::Revision(revision) => of_task(&revision.task),
         Object::Stack(stack) => stack.spec.services.values().flat_map(of_service).collect(),
+        Object::VolumeOperation(operation) => {
+            used(KEPT_DATA, &[("volume undelete", operation.is_undelete())])
+        }
+        Object::ClusterVolume(volume) => {
+            let is_replaced = volume
+                .stale
+                .iter()
+                .any(|copy| copy.reason == StaleReason::Replaced);
+            used(KEPT_DATA, &[("volume undelete", is_replaced)])
+        }
         _ => Vec::new(),
     }
 }
@@ -61,13 +71,18 @@ pub(super) fn of_task(task: &TaskSpec) -> Vec<Setting> {
 }
 
 fn of_cluster(spec: &ClusterSpec) -> Vec<Setting> {
-    used(
+    let mut settings = used(
         PREVIOUS_RELEASE,
         &[
             ("--default-pids-limit", spec.default_pids_limit.is_some()),
             ("--operator-userns", spec.operator_userns),
         ],
-    )
+    );
+    settings.extend(used(
+        KEPT_DATA,
+        &[("--trash-period", spec.trash_period.is_some())],
+    ));
+    settings
 }
 
 /// Returns the settings of one format that are in use. Each row has a name, and whether the object uses that setting.

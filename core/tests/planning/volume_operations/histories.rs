@@ -15,6 +15,8 @@ fn report_identity(world: &mut World, node: &NodeId, missing: bool) -> DataId {
         missing,
         filled: true,
         writers: [].into(),
+        database: None,
+        owner: None,
     };
     let old = description.data.insert("data".to_owned(), record);
     description.released_data.extend(old.map(|old| old.id));

@@ -83,6 +83,13 @@ impl Project {
                     read_only: false,
                 });
             }
+            if role == Cache && rng.chance(500) {
+                spec.task.container.mounts.push(Mount {
+                    source: MountSource::volume(None, false),
+                    target: "/dump".to_owned(),
+                    read_only: false,
+                });
+            }
             if let Some(other) = rng.pick(&roles).copied() {
                 relate(&mut spec, role, other, rng);
             }

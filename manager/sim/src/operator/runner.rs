@@ -7,7 +7,9 @@ use shoal_core::{
         holds,
         replacement::{Action, Ending, Job, Replacement},
     },
-    model::{Backup, Consistency, DataId, NodeId, OperationId, OperationStep, Timestamp, VolumeOperation},
+    model::{
+        Backup, Consistency, DataId, NodeId, OperationId, OperationStep, Timestamp, VolumeOperation, WallTime,
+    },
     request::{OperationProgress, Request, VolumeChange},
     store::StoreView,
 };
@@ -18,6 +20,8 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(crate) enum DiskAction {
     Install(Vec<(String, Option<DataId>)>),
     SetAside(String),
+    /// Deletes a volume, if it has this identity.
+    Delete(String, DataId),
 }
 
 /// Runs a job on a node. Returns false if the node cannot be reached.
@@ -49,7 +53,12 @@ impl VolumeRunner {
         if std::mem::replace(&mut self.term, term) != term {
             self.attempts.clear();
         }
-        let (operation, progress) = match rng.pick(&chores::urgent(view))?.clone() {
+        let mut due = chores::urgent(view);
+        if rng.chance(100) {
+            let periodic = chores::periodic(view, WallTime::default()).into_iter();
+            due.extend(periodic.filter(|chore| matches!(chore, Chore::Delete { .. })));
+        }
+        let (operation, progress) = match rng.pick(&due)?.clone() {
             Chore::Run(id) => {
                 let operation = view.volume_operation(&id)?;
                 (operation, self.progress((view, now), operation, rng, run)?)
@@ -57,6 +66,10 @@ impl VolumeRunner {
             Chore::Discard(id) => (view.volume_operation(&id)?, OperationProgress::Discarded),
             Chore::SetAside { name, node, .. } => {
                 run(&node, DiskAction::SetAside(name));
+                return None;
+            }
+            Chore::Delete { name, node, data } => {
+                run(&node, DiskAction::Delete(name, data));
                 return None;
             }
             Chore::Propose(change) => return Some(Request::ChangeVolumes(change)),

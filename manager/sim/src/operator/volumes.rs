@@ -1,10 +1,13 @@
-//! Requests backups, moves and restores.
+//! Requests backups, moves, restores and undeletes.
 
 use super::is_stack_data;
 use crate::rng::Rng;
 use shoal_core::{
     data::volumes::{self, backups, usage},
-    model::{BackupStore, Consistency, IdGen, Meta, Node, NodeState, OperationId, SecretText, StoreLocation},
+    model::{
+        BackupStore, Consistency, DataId, DataName, DeletedVolume, IdGen, Meta, Node, NodeState, OperationId,
+        SecretText, StoreLocation,
+    },
     request::{OperationRequest, Request, RestoredVolume, StoreChange, VolumeChange},
     store::StoreView,
 };
@@ -42,6 +45,7 @@ pub(super) fn request(view: &StoreView, ids: &mut IdGen, rng: &mut Rng) -> Optio
             }));
         }
         1..4 => restore(view, node, names)?,
+        9..12 => undelete(view, names, ids, rng)?,
         4..9 => OperationRequest::Move {
             names: names.first().into_iter().cloned().collect(),
             from: Some(node.id.to_string()),
@@ -88,6 +92,29 @@ fn restore(view: &StoreView, node: &Node, names: &BTreeSet<String>) -> Option<Op
         volumes: volumes.collect::<Option<_>>()?,
         to: None,
     })
+}
+
+/// Returns the request that replaces the volumes with earlier ones from the trash of any node.
+fn undelete(
+    view: &StoreView,
+    names: &BTreeSet<String>,
+    ids: &mut IdGen,
+    rng: &mut Rng,
+) -> Option<OperationRequest> {
+    let nodes = Vec::from_iter(view.nodes().filter(|node| node.description.is_some()));
+    let node = rng.pick(&nodes)?.id.clone();
+    // The trash has no folders.
+    let volumes = names.iter().map(|name| {
+        let data = DataId::mint(ids);
+        DataName::parse(name).is_volume().then(|| DeletedVolume {
+            id: data.to_string(),
+            name: name.clone(),
+            data: Some(data),
+            ..DeletedVolume::default()
+        })
+    });
+    let volumes = volumes.collect::<Option<_>>()?;
+    Some(OperationRequest::Undelete { node, volumes })
 }
 
 fn start(request: OperationRequest, ids: &mut IdGen) -> Request {

@@ -3,7 +3,7 @@
 //! The search is independent of the scheduler. It puts all replicas of a service on one node, which the operator's services
 //! allow, and considers constraints, data, `near`, `apart` and shared namespaces.
 
-use super::{has_current_copy, volume_of};
+use super::{anonymous_home, has_current_copy, volume_of};
 use shoal_core::{
     model::{DesiredState, Node, Service, Stack, TaskState, WaitOwner, constraint},
     store::StoreView,
@@ -77,7 +77,8 @@ fn accepts(view: &StoreView, service: &Service, node: &Node) -> bool {
         .chain(service.spec.task.container.shares_with());
     let lacks_neighbour =
         needed.any(|name| view.service_by_name(name).is_some_and(|other| other.is_stopped()));
-    has_data && !lacks_neighbour && constraints.iter().all(|it| it.matches(node))
+    let is_home = anonymous_home(view, service).is_none_or(|home| home.id == node.id);
+    has_data && is_home && !lacks_neighbour && constraints.iter().all(|it| it.matches(node))
 }
 
 /// Returns whether the rules of the first service allow the node of the second.

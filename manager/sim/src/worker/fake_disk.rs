@@ -1,8 +1,11 @@
 //! The volumes and folders that tasks create on a fake worker, and that operations install and set aside.
 
-use crate::{operator::DiskAction, promises::volume_of};
+use crate::{
+    operator::DiskAction,
+    promises::{anonymous_volume, volume_of},
+};
 use shoal_core::{
-    model::{DataId, DataRecord, HostPath, IdGen, NodeDescription},
+    model::{DataId, DataRecord, HostPath, IdGen, NodeDescription, VolumeOwner},
     plan::dispatcher::TaskAssignment,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,15 +26,29 @@ pub(super) struct VolumeMount {
     service: String,
     /// The identity that the cluster has recorded on this node.
     recorded: Option<DataId>,
+    /// Set for an anonymous volume, to which a task writes at once.
+    owner: Option<VolumeOwner>,
 }
 
 impl VolumeMount {
     pub(super) fn of(assignment: &TaskAssignment) -> Option<Self> {
-        let name = volume_of(&assignment.spec)?;
+        let task = &assignment.task;
+        let anonymous = anonymous_volume(&assignment.service_name, &task.slot, &assignment.spec);
+        let anonymous = if assignment.keeps_anonymous_volumes {
+            anonymous
+        } else {
+            None
+        };
+        let owner = anonymous.is_some().then(|| VolumeOwner {
+            service: task.service.clone(),
+            is_outlasted: false,
+        });
+        let name = anonymous.or_else(|| volume_of(&assignment.spec).cloned())?;
         Some(Self {
-            name: name.clone(),
             service: assignment.service_name.clone(),
-            recorded: assignment.data.get(name).cloned(),
+            recorded: assignment.data.get(&name).cloned(),
+            name,
+            owner,
         })
     }
 }
@@ -52,9 +69,18 @@ impl FakeDisk {
         if mount.recorded.as_ref().is_some_and(|id| found != Some(id)) {
             return false;
         }
+        // A new service does not get the volume of an earlier one with its name.
+        let owner = self
+            .volumes
+            .get(&mount.name)
+            .and_then(|record| record.owner.as_ref());
+        if owner.is_some_and(|owner| mount.owner.as_ref() != Some(owner)) {
+            self.apply(DiskAction::SetAside(mount.name.clone()));
+        }
         let record = self.volumes.entry(mount.name.clone());
         let record = record.or_insert_with(|| new_record(DataId::mint(&mut self.ids)));
         self.has_changed |= record.writers.insert(mount.service.clone(), 1).is_none();
+        self.has_changed |= std::mem::replace(&mut record.owner, mount.owner.clone()) != mount.owner;
         true
     }
 
@@ -72,7 +98,10 @@ impl FakeDisk {
                         .extend(old.map(|old| old.id).filter(|old| *old != id));
                 }
             }
-            DiskAction::SetAside(name) => self.released.extend(self.volumes.remove(&name).map(|old| old.id)),
+            DiskAction::Delete(name, id) if self.volumes.get(&name).is_none_or(|record| record.id != id) => {}
+            DiskAction::SetAside(name) | DiskAction::Delete(name, _) => {
+                self.released.extend(self.volumes.remove(&name).map(|old| old.id))
+            }
         }
     }
 
@@ -92,9 +121,7 @@ impl FakeDisk {
 
 fn new_record(id: DataId) -> DataRecord {
     DataRecord {
-        id,
-        missing: false,
         filled: true,
-        writers: BTreeMap::new(),
+        ..DataRecord::new(id)
     }
 }

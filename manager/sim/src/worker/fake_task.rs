@@ -257,6 +257,7 @@ impl FakeTask {
                 reason: (self.state == TaskState::Failed && self.was_lost)
                     .then_some(shoal_core::model::TaskReason::ContainerLost),
                 oom_kills: 0,
+                has_anonymous_volumes: false,
             },
             wait: self.current_network_wait().or(wait).map(|code| Wait {
                 code,

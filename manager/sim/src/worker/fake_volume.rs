@@ -30,6 +30,8 @@ impl FakeVolume {
             missing: session % 3 == 2,
             filled: false,
             writers: BTreeMap::new(),
+            database: None,
+            owner: None,
         };
         BTreeMap::from_iter((!session.is_multiple_of(3)).then(|| (NAME.to_owned(), record)))
     }

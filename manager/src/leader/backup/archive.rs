@@ -1,8 +1,9 @@
 //! The contents of a cluster backup, inside its encryption.
 //!
-//! They are a line of JSON (the manifest), the store's snapshot, and the images' archives in the manifest's order.
-//! In a backup store the images are separate files instead, so that they are deduplicated.
+//! They are a line of JSON (the manifest), the store's snapshot, and the archives of the images and of the project files in the
+//! manifest's order. In a backup store the archives are separate files instead, so that they are deduplicated.
 
+use super::projects::SavedPath;
 use super::sealed::{SealedReader, SealedWriter, VERSION};
 use serde::{Deserialize, Serialize};
 use shoal_core::model::{SecretText, WallTime};
@@ -30,6 +31,8 @@ pub(crate) struct Manifest {
     pub(crate) cluster_key: SecretText,
     pub(crate) state_bytes: u64,
     pub(crate) images: Vec<SavedImage>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) project_files: Vec<SavedPath>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -63,6 +66,20 @@ impl From<io::Error> for ArchiveError {
     }
 }
 
+impl Manifest {
+    /// Returns the paths of the archives in a backup's directory, each with its size.
+    fn archives(&self, dir: &Path) -> Vec<(PathBuf, u64)> {
+        let images = self.images.iter().map(|image| (image.path(dir), image.bytes));
+        images
+            .chain(
+                self.project_files
+                    .iter()
+                    .map(|saved| (saved.archive(dir), saved.bytes)),
+            )
+            .collect()
+    }
+}
+
 impl SavedImage {
     /// Returns the path of the image's archive in a backup's directory. It is inside `dir` for any digest.
     pub fn path(&self, dir: &Path) -> PathBuf {
@@ -83,14 +100,12 @@ pub(super) fn write(
     serde_json::to_writer(&mut writer, manifest)?;
     writer.write_all(b"\n")?;
     writer.write_all(state)?;
-    if let Some(dir) = images {
-        for image in &manifest.images {
-            if io::copy(&mut File::open(image.path(dir))?, &mut writer)? != image.bytes {
-                return Err(io::Error::other(format!(
-                    "the copy of image {} changed",
-                    image.digest
-                )));
-            }
+    for (path, bytes) in images.into_iter().flat_map(|dir| manifest.archives(dir)) {
+        if io::copy(&mut File::open(&path)?, &mut writer)? != bytes {
+            return Err(io::Error::other(format!(
+                "the archive {} changed",
+                path.display()
+            )));
         }
     }
     writer.finish()
@@ -111,10 +126,8 @@ pub(crate) fn read(
     let manifest: Manifest = serde_json::from_slice(&line).or(Err(ArchiveError::Damaged))?;
     let mut state = Zeroizing::new(Vec::new());
     copy_exactly(&mut reader, manifest.state_bytes, &mut *state)?;
-    if let Some(dir) = images {
-        for image in &manifest.images {
-            copy_exactly(&mut reader, image.bytes, &mut File::create(image.path(dir))?)?;
-        }
+    for (path, bytes) in images.into_iter().flat_map(|dir| manifest.archives(dir)) {
+        copy_exactly(&mut reader, bytes, &mut File::create(path)?)?;
     }
     match reader.fill_buf()? {
         [] => Ok((manifest, state)),

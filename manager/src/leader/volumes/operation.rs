@@ -117,7 +117,7 @@ pub(super) fn job(view: &StoreView, operation: &VolumeOperation, action: Action)
     let volumes = operation
         .volumes
         .iter()
-        .filter(|it| operation.kind != OperationKind::Restore || it.backup.is_some());
+        .filter(|it| operation.kind != OperationKind::Restore || it.has_files_to_restore());
     let volumes = volumes.map(|volume| v1::DataJobVolume {
         name: volume.name.clone(),
         repository: repository(view, volume).map(Into::into),
@@ -139,6 +139,11 @@ pub(super) fn job(view: &StoreView, operation: &VolumeOperation, action: Action)
             .flat_map(|policy| policy.exclude.clone())
             .collect(),
         lineage: None,
+        deleted: volume
+            .deleted
+            .as_ref()
+            .map(|deleted| deleted.id.clone())
+            .unwrap_or_default(),
     });
     v1::DataJob {
         leader: None,

@@ -96,6 +96,9 @@ impl Attempt<'_> {
                 passes.last_may_begin.notify_one();
                 transfer.await?;
             }
+            Job::Install if self.operation.is_undelete() => {
+                drop(self.simple(Action::Undelete(v1::NoParameters {})).await?)
+            }
             Job::Install => {
                 let time = self.operation.meta.created_at.0;
                 self.simple(Action::Install(v1::InstallJob { time })).await?;

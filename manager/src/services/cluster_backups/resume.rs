@@ -3,16 +3,20 @@
 //! Tasks that the restored state does not have are stopped first. The planner does not know them, so it would start
 //! their replacements while they still use their volumes.
 
-use crate::{driver::DriverHandle, routing::NodeRouter, services::write_error_status};
+use crate::{
+    routing::NodeRouter,
+    services::{volumes::VolumesService, write_error_status},
+};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use shoal_api::{
     convert::{Details, error_details, status},
+    limits::BATCH_OBJECTS,
     v1::{self, ErrorCode},
 };
 use shoal_core::{
     model::{NodeId, NodeState, TaskState},
     report::hold::{Difference, NodeTask, NodeTasks, differences},
-    request::Request,
+    request::{Request, StoredBackup, VolumeChange},
     store::StoreView,
 };
 use std::time::Duration;
@@ -29,10 +33,11 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_LISTED: usize = 1000;
 
 pub(super) async fn resume(
-    handle: &DriverHandle,
+    volumes: &VolumesService,
     nodes: &NodeRouter,
     request: &v1::ResumeClusterRequest,
 ) -> Result<v1::ResumeClusterResponse, Status> {
+    let handle = &volumes.handle;
     let view = handle.view();
     let Some(hold) = view.cluster().and_then(|cluster| cluster.status.hold) else {
         return Err(status(Details::new(
@@ -43,6 +48,7 @@ pub(super) async fn resume(
     let reported = list_tasks(&view, nodes).await?;
     let found = differences(&view, &reported);
     if !request.dry_run {
+        record_later_backups(volumes).await?;
         stop_surplus_tasks(&view, nodes, reported).await?;
         let resumed = handle.propose(Request::ResumeCluster, None).await;
         resumed.map_err(write_error_status)?;
@@ -54,6 +60,39 @@ pub(super) async fn resume(
         starting: Some(to_wire(found.starting)),
         absent: Some(to_wire(found.absent)),
     })
+}
+
+/// Records the backups that the restored state does not know. Without that, their volumes' tasks would start empty.
+async fn record_later_backups(volumes: &VolumesService) -> Result<(), Status> {
+    let stores = Vec::from_iter(volumes.handle.view().backup_stores().cloned());
+    for store in stores {
+        let listed = volumes.stored_volumes(&store).await.map_err(|error| {
+            let message = format!("cannot list backup store {}: {}", store.name, error_details(&error).message);
+            let hint = "the cluster is still on hold, because a volume with a backup there must not start empty; try again, or \
+                        correct the store with `shoal backup store update` or `rm`";
+            status(Details::new(ErrorCode::Busy, message).with_hint(hint))
+        })?;
+        let newest = listed
+            .into_iter()
+            .filter(|volume| !volume.name.is_empty())
+            .filter_map(|volume| {
+                Some(StoredBackup {
+                    backup: volume.newest?.into(),
+                    name: volume.name,
+                    replica: volume.replica,
+                    store: store.name.clone(),
+                })
+            });
+        for batch in Vec::from_iter(newest).chunks(BATCH_OBJECTS) {
+            volumes
+                .write(
+                    Request::ChangeVolumes(VolumeChange::RecordStored(batch.to_vec())),
+                    "",
+                )
+                .await?;
+        }
+    }
+    Ok(())
 }
 
 async fn list_tasks(view: &StoreView, nodes: &NodeRouter) -> Result<NodeTasks, Status> {

@@ -14,7 +14,10 @@ use shoal_core::{
     review::{Finding, FindingCode, Gate, data::DataReview},
     store::{Change, StoreView, resolve, stack_history},
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tonic::Status;
 
 /// A deploy or rollback, with the options of its call.
@@ -27,6 +30,8 @@ pub(super) struct StackWrite {
     pub(super) attempt: Attempt,
     pub(super) gate: Gate,
     pub(super) survey: SurveyOptions,
+    /// The volumes that must exist. The store does not keep them until an upgrade is finalised.
+    pub(super) external_volumes: BTreeSet<String>,
 }
 
 /// Maximum number of skipped services, and of generated secrets. It is more than a stack can have.
@@ -85,6 +90,7 @@ impl ControlService {
             nodes: self.nodes.clone(),
         };
         let write = StackWrite {
+            external_volumes: spec.external_volumes.clone(),
             request: runner
                 .declare(
                     scope.write(Request::DeployProject { spec, options }),
@@ -185,9 +191,13 @@ impl ControlService {
                     return Err(unexpected_response(&response));
                 };
                 let after = with_changes(&before, changes);
-                surveyed = self
-                    .review(DataReview::of_stack(&before, &after, id), write.survey)
-                    .await;
+                if let Some(review) = DataReview::of_stack(&before, &after, id) {
+                    let survey = self.survey(&review, write.survey).await;
+                    review
+                        .check_external(&write.external_volumes, &survey)
+                        .map_err(refusal_status)?;
+                    surveyed = review.findings(&survey);
+                }
                 if write.is_plan {
                     // In a dry run, a new stack has no id yet.
                     return Ok(v1::DeployStackResponse {

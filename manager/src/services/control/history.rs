@@ -112,6 +112,7 @@ impl ControlService {
             attempt: Attempt::Unknown,
             gate: message.gate.unwrap_or_default().try_into()?,
             survey: SurveyOptions::default(),
+            external_volumes: Default::default(),
         };
         Box::pin(self.change_stack(write)).await
     }

@@ -13,6 +13,7 @@ use shoal_api::{
     convert::{Details, status},
     v1::{ErrorCode, ImageInspectRequest},
 };
+use shoal_core::store::registry::ImageUser;
 use shoal_core::{
     model::{NodeId, ServiceSpec, StackSpec, TaskSpec, project_digest},
     request::{
@@ -70,8 +71,14 @@ impl ImagePinner {
         Self { local, others }
     }
 
-    pub(super) async fn digest(&self, reference: &str) -> Result<String, Status> {
-        Ok(self.find(None, reference, "reference").await?.digest)
+    /// Resolves a reference with the caller's `credential`, or with the stored logins if that is empty.
+    pub(super) async fn digest(&self, reference: &str, credential: Vec<u8>) -> Result<String, Status> {
+        let own = Some(credential).filter(|credential| !credential.is_empty());
+        let login = own.or_else(|| login_for(&self.others.view(), None, reference));
+        Ok(self
+            .find_with(login.as_deref(), reference, "reference")
+            .await?
+            .digest)
     }
 
     pub(super) async fn is_built_or_loaded(&self, reference: &str) -> bool {
@@ -91,13 +98,15 @@ impl ImagePinner {
         old: Option<&ServiceSpec>,
     ) -> Result<(), Status> {
         check_limits(limits::service(spec))?;
-        self.pin_main_image(&spec.name, &mut spec.task, old).await?;
+        let named = spec.clone();
+        let user = ImageUser::of(&named);
+        self.pin_main_image(user, &mut spec.task, old).await?;
         let container = &mut spec.task.container;
         for (image, digest) in container.mounted_images_mut() {
             let mut known = old.into_iter().flat_map(|old| old.task.container.images());
             let is_unchanged = digest.is_some() && known.any(|known| known == (image, digest.as_deref()));
             if !is_unchanged && !image.is_empty() {
-                *digest = Some(self.find(Some(&spec.name), image, MOUNTS_FIELD).await?.digest);
+                *digest = Some(self.find(user, image, MOUNTS_FIELD).await?.digest);
             }
         }
         Ok(())
@@ -122,7 +131,7 @@ impl ImagePinner {
 
     async fn pin_main_image(
         &self,
-        service: &str,
+        user: ImageUser<'_>,
         new: &mut TaskSpec,
         old: Option<&ServiceSpec>,
     ) -> Result<(), Status> {
@@ -137,7 +146,7 @@ impl ImagePinner {
         // Skip an empty reference. Validation reports it later, together with all other errors.
         if !new.container.image.is_empty() {
             let found = self
-                .find(Some(service), &new.container.image, "task.container.image")
+                .find(user, &new.container.image, "task.container.image")
                 .await?;
             apply_pin(new, &found);
             if let Some(old) = old {
@@ -170,9 +179,14 @@ impl ImagePinner {
                 references.entry(image).or_insert(user);
             }
         }
+        let stack_name = stack.name.as_str();
         let found: BTreeMap<String, PinnedImage> = stream::iter(references)
             .map(|(image, (service, field))| async move {
-                Ok::<_, Status>((image.clone(), self.find(Some(&service), &image, &field).await?))
+                let user = ImageUser {
+                    service: &service,
+                    stack: Some(stack_name),
+                };
+                Ok::<_, Status>((image.clone(), self.find(user, &image, &field).await?))
             })
             .buffer_unordered(RESOLVE_CONCURRENCY)
             .try_collect()
@@ -227,7 +241,17 @@ impl ImagePinner {
             .map(BTreeSet::from_iter)
     }
 
-    async fn find(&self, service: Option<&str>, reference: &str, field: &str) -> Result<PinnedImage, Status> {
+    async fn find(&self, user: ImageUser<'_>, reference: &str, field: &str) -> Result<PinnedImage, Status> {
+        let login = login_for(&self.others.view(), Some(user), reference);
+        self.find_with(login.as_deref(), reference, field).await
+    }
+
+    async fn find_with(
+        &self,
+        login: Option<&[u8]>,
+        reference: &str,
+        field: &str,
+    ) -> Result<PinnedImage, Status> {
         if let Some(digest) = project_digest(reference) {
             return Ok(PinnedImage {
                 digest: digest.to_owned(),
@@ -253,8 +277,6 @@ impl ImagePinner {
         if let Some(loaded) = elsewhere.as_ref().filter(|found| !found.pulled) {
             return Ok(loaded.clone().into());
         }
-        let login = login_for(&self.others.view(), service, reference);
-        let login = login.as_deref();
         let lookup = self.local.resolve(reference, login);
         let resolved = timeout(REGISTRY_TIMEOUT, lookup).await;
         if let (Some(pulled), Err(_) | Ok(Err(_))) = (elsewhere, &resolved) {

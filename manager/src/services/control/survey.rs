@@ -54,14 +54,14 @@ impl ControlService {
         BTreeSet::from_iter(warnings).into_iter().collect()
     }
 
-    pub(super) async fn review(
-        &self,
-        review: Option<DataReview<'_>>,
-        options: SurveyOptions,
-    ) -> Vec<Finding> {
+    async fn review(&self, review: Option<DataReview<'_>>, options: SurveyOptions) -> Vec<Finding> {
         let Some(review) = review else {
             return Vec::new();
         };
+        review.findings(&self.survey(&review, options).await)
+    }
+
+    pub(super) async fn survey(&self, review: &DataReview<'_>, options: SurveyOptions) -> Survey {
         let queries = review.queries();
         let may_query = options.may_query_registries;
         let images = stream::iter(queries.images.clone())
@@ -77,11 +77,11 @@ impl ControlService {
             .take_until(sleep(TOTAL_TIMEOUT));
         let (nodes, images) = tokio::join!(self.survey_nodes(&queries), images.collect());
         let project_paths = options.project_paths.into_iter().collect();
-        review.findings(&Survey {
+        Survey {
             nodes,
             images,
             project_paths,
-        })
+        }
     }
 
     async fn survey_nodes(&self, queries: &SurveyQueries) -> BTreeMap<NodeId, NodeSurvey> {

@@ -7,6 +7,7 @@ use super::{ControlService, images, refusal_status, write_error_status};
 use crate::access::{CallScope, Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
+    data::trash,
     model::{ClusterSpec, IdGen, RequestId, ServiceSpec, StackSpec, Version},
     plan::{allocator::TableProgress, dispatcher::Position},
     request::{
@@ -251,14 +252,17 @@ impl ControlService {
         let request = scope.write(Request::RemoveService {
             reference: message.reference,
         });
+        let before = self.handle.view();
         let id = match self.propose(request, &message.request_id).await? {
-            Response::Service { id, .. } => id.to_string(),
-            Response::Done => String::new(),
+            Response::Service { id, .. } => Some(id),
+            Response::Done => None,
             other => return Err(unexpected_response(&other)),
         };
+        let removed = id.as_ref().and_then(|id| before.service(id));
         Ok(v1::RemoveServiceResponse {
             position: self.position(),
-            id,
+            notes: trash::notes_of_removal(&before, removed.into_iter().map(AsRef::as_ref)),
+            id: id.map(String::from).unwrap_or_default(),
         })
     }
 
@@ -362,6 +366,7 @@ impl ControlService {
         let request = scope.write(Request::RemoveStack {
             reference: message.reference,
         });
+        let before = self.handle.view();
         match self.propose(request, &message.request_id).await? {
             Response::Stack {
                 id,
@@ -371,6 +376,7 @@ impl ControlService {
             } => Ok(v1::RemoveStackResponse {
                 position: self.position(),
                 id: id.to_string(),
+                notes: trash::notes_of_removal(&before, before.services_of_stack(&id).map(AsRef::as_ref)),
                 services: changes.into_iter().map(|change| change.service).collect(),
                 networks: networks.into_iter().map(|change| change.network).collect(),
             }),

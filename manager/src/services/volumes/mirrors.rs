@@ -39,6 +39,7 @@ impl Mirrors for VolumesService {
         let change = match change {
             Some(Change::Size(size)) => MirrorChange::Size(size),
             Some(Change::Unmirror(true)) => MirrorChange::Unmirror,
+            Some(Change::UnmirrorUnused(true)) => MirrorChange::UnmirrorUnused,
             Some(Change::Delete(true)) => MirrorChange::Delete,
             Some(Change::Standby(node)) => MirrorChange::Standby(node),
             _ => return Err(Malformed::new("change", "is missing").into()),

@@ -42,7 +42,11 @@ impl VolumesService {
             mix_instants: request.mix_instants,
             is_recovery: false,
         };
-        let (mut volumes, warnings) = select(listed, query)?;
+        let (mut volumes, mut warnings) = select(listed, query)?;
+        if request.new_name.is_none() && path.is_empty() && !request.mix_instants {
+            self.add_companions(&mut volumes, request.store.as_deref(), &mut warnings)
+                .await?;
+        }
         for volume in &mut volumes {
             volume.path.clone_from(&path);
             if let Some(name) = &request.new_name {
@@ -55,6 +59,35 @@ impl VolumesService {
             .await?;
         started.get_mut().warnings = warnings;
         Ok(started)
+    }
+
+    /// Adds the volumes that were backed up together with the selected backups. A database must not get old files with a new log.
+    async fn add_companions(
+        &self,
+        volumes: &mut Vec<RestoredVolume>,
+        store: Option<&str>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Status> {
+        let named = volumes
+            .iter()
+            .filter_map(|volume| Some((volume.name.as_str(), volume.replica?)));
+        let companions = backups::companions(&self.handle.view(), &named.collect());
+        let selected = volumes.iter().filter_map(|volume| volume.backup.as_ref());
+        let instants = Vec::from_iter(selected.map(|(_, _, backup)| (backup.generation, backup.time)));
+        for (name, replica) in companions {
+            let (source, listed) = self.candidates((&name, Some(replica)), store, None).await?;
+            let mut intact = listed.backups.iter().filter(|backup| backup.damage.is_empty());
+            let Some(backup) = intact.find(|backup| instants.contains(&(backup.generation, backup.time)))
+            else {
+                warnings.push(format!(
+                    "{name} has no backup from the same instant, so it keeps its present files"
+                ));
+                continue;
+            };
+            warnings.push(format!("{name} is restored too, because it was backed up at the same instant; --mix-instants restores only the named volumes"));
+            volumes.push(with_backup(&source, &listed, backup.clone()));
+        }
+        Ok(())
     }
 
     /// Starts the restore of a lost node's volumes, and returns the operation's id.
@@ -147,17 +180,20 @@ fn select(
 ) -> Result<(Vec<RestoredVolume>, Vec<String>), Status> {
     let (sources, candidates): (Vec<_>, Vec<_>) = listed.into_iter().unzip();
     let selection = history::select(&candidates, query).map_err(refusal_status)?;
-    let restored = |((source, listed), backup): ((BackupSource, Candidates), Backup)| RestoredVolume {
-        backup: Some((source.store.name.clone(), source.path(), backup)),
-        supersedes: history::highest_generation(&listed.backups),
-        ..without_backup(&source.name, Some(source.replica))
-    };
     let volumes = sources
         .into_iter()
         .zip(candidates)
         .zip(selection.backups)
-        .map(restored);
+        .map(|((source, listed), backup)| with_backup(&source, &listed, backup));
     Ok((volumes.collect(), selection.warnings))
+}
+
+fn with_backup(source: &BackupSource, listed: &Candidates, backup: Backup) -> RestoredVolume {
+    RestoredVolume {
+        backup: Some((source.store.name.clone(), source.path(), backup)),
+        supersedes: history::highest_generation(&listed.backups),
+        ..without_backup(&source.name, Some(source.replica))
+    }
 }
 
 fn without_backup(name: &str, replica: Option<u32>) -> RestoredVolume {

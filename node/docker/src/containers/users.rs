@@ -84,7 +84,15 @@ pub(crate) async fn remove_volume(app: &App, name: &str, force: bool) -> Result<
     let remove = || {
         let mut local = app.shoald.local();
         let name = name.to_owned();
-        async move { local.volume_remove(v1::VolumeRemoveRequest { name, force }).await }
+        async move {
+            local
+                .volume_remove(v1::VolumeRemoveRequest {
+                    name,
+                    force,
+                    now: false,
+                })
+                .await
+        }
     };
     once_released(remove).await?;
     Ok(())

@@ -52,6 +52,8 @@ pub(crate) struct ContainerView {
     pub(crate) service: Option<Box<ServiceSpec>>,
     pub(crate) restart: Value,
     pub(crate) is_task: bool,
+    /// The service name and the slot of a task.
+    pub(crate) replica: Option<(String, Slot)>,
 }
 
 /// The objects around a task's container.
@@ -165,6 +167,7 @@ impl ContainerView {
             service: None,
             restart,
             is_task: false,
+            replica: None,
         }
     }
 
@@ -218,6 +221,10 @@ impl ContainerView {
             service: owner.map(|(service, _)| Box::new(service.spec.clone())),
             restart: json!({"Name": "no", "MaximumRetryCount": 0}),
             is_task: true,
+            replica: local
+                .slot
+                .clone()
+                .and_then(|slot| Some((local.service_name.clone(), slot.try_into().ok()?))),
             ..Self::default()
         }
     }

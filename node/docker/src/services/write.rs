@@ -39,7 +39,7 @@ pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, A
         fields.insert("Name".to_owned(), random_name().into());
     }
     let spec = read_spec(body, &network_names(&app).await?)?;
-    store_login(&app, login, &spec).await?;
+    store_login(&app, login.clone(), &spec).await?;
     let rpc = |spec: &ServiceSpec, no_resolve_image| v1::CreateServiceRequest {
         spec: Some(spec.clone().into()),
         request_id: request_id(),
@@ -47,7 +47,7 @@ pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, A
     };
     let mut control = app.shoald.control();
     let mut result = control
-        .create_service(rpc(&for_resolution(&app, &spec).await, false))
+        .create_service(rpc(&for_resolution(&app, &spec, login).await, false))
         .await;
     let image_warning = result.as_ref().err().and_then(image_error);
     if image_warning.is_some() {
@@ -83,7 +83,7 @@ pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, A
     )?;
     let mut spec = merge::apply_changes(&service.spec, &shown, &requested)?;
     let needs_resolution = update_image(&mut spec.task, &service.spec.task, &shown.task, &requested.task);
-    store_login(&app, login, &spec).await?;
+    store_login(&app, login.clone(), &spec).await?;
     let rpc = |spec: &ServiceSpec, no_resolve_image| v1::UpdateServiceRequest {
         reference: service.id.to_string(),
         version,
@@ -92,7 +92,7 @@ pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, A
         ..v1::UpdateServiceRequest::replacing(spec.clone())
     };
     let first = match needs_resolution {
-        Resolution::Requested => rpc(&for_resolution(&app, &spec).await, false),
+        Resolution::Requested => rpc(&for_resolution(&app, &spec, login).await, false),
         Resolution::Tag => rpc(&without_digest(&spec), false),
         Resolution::None => rpc(&spec, spec.task == service.spec.task),
     };
@@ -177,7 +177,7 @@ fn update_image(
 
 /// Prepares a spec for the managers, which resolve its reference to a digest and the image's platforms. A digest
 /// from the client becomes part of the reference, unless the tag points to it anyway.
-async fn for_resolution(app: &App, spec: &ServiceSpec) -> ServiceSpec {
+async fn for_resolution(app: &App, spec: &ServiceSpec, login: Option<Vec<u8>>) -> ServiceSpec {
     let mut prepared = without_digest(spec);
     let container = &spec.task.container;
     if let Some(digest) = &container.image_digest {
@@ -185,7 +185,10 @@ async fn for_resolution(app: &App, spec: &ServiceSpec) -> ServiceSpec {
         let tagged = app
             .shoald
             .control()
-            .resolve_image(v1::ResolveImageRequest { reference })
+            .resolve_image(v1::ResolveImageRequest {
+                reference,
+                credential: login.unwrap_or_default(),
+            })
             .await;
         if !tagged.is_ok_and(|tagged| tagged.get_ref().digest == *digest) {
             prepared.task.container.image = format!("{}@{digest}", container.image);
@@ -228,6 +231,7 @@ async fn store_login(app: &App, login: Option<Vec<u8>>, spec: &ServiceSpec) -> R
         let rpc = v1::KeepLoginRequest {
             login: Some(login),
             services: vec![spec.name.clone()],
+            is_shared: false,
             request_id: request_id(),
         };
         app.shoald.images().keep_login(rpc).await?;

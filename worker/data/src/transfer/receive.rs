@@ -4,9 +4,10 @@ use super::{
     BUFFER_BYTES, MAGIC, Operation, Reply, Request, cut, data_socket, read_frame, read_frame_bytes,
     write_frame,
 };
+use crate::control::Control;
 use crate::{
     error::{Error, FileContext as _, Result},
-    progress, space,
+    progress,
     tree::{BLOCK_BYTES, Change, Writer},
 };
 use std::{
@@ -16,22 +17,31 @@ use std::{
 };
 
 /// Creates the directories. After a failure, they do not exist.
-pub(crate) fn receive(dirs: &[PathBuf]) -> Result<()> {
+pub(crate) fn receive(dirs: &[PathBuf], control: &Control) -> Result<()> {
     let socket = data_socket()?;
     receive_from(
         dirs,
         &mut BufReader::with_capacity(BUFFER_BYTES, &socket),
         &mut &socket,
+        &|dir, bytes| control.claim_room(dir, bytes),
     )
 }
 
-fn receive_from(dirs: &[PathBuf], input: &mut impl Read, output: &mut impl Write) -> Result<()> {
+/// Fails unless that many bytes fit on the disk of a directory.
+type ClaimRoom<'a> = &'a dyn Fn(&Path, u64) -> Result<()>;
+
+fn receive_from(
+    dirs: &[PathBuf],
+    input: &mut impl Read,
+    output: &mut impl Write,
+    claim: ClaimRoom<'_>,
+) -> Result<()> {
     let mut writers = Vec::new();
     let created = dirs
         .iter()
         .try_for_each(|dir| Writer::new(dir).map(|writer| writers.push(writer)));
     created
-        .and_then(|()| serve(&writers, input, output))
+        .and_then(|()| serve(&writers, input, output, claim))
         .inspect_err(|error| {
             // The stream may be the cause of the failure.
             drop(write_frame(output, &Reply::Failed(error.to_string())));
@@ -39,7 +49,12 @@ fn receive_from(dirs: &[PathBuf], input: &mut impl Read, output: &mut impl Write
         })
 }
 
-fn serve(writers: &[Writer], input: &mut impl Read, output: &mut impl Write) -> Result<()> {
+fn serve(
+    writers: &[Writer],
+    input: &mut impl Read,
+    output: &mut impl Write,
+    claim: ClaimRoom<'_>,
+) -> Result<()> {
     let invalid = |detail: &str| Error::InvalidStream(detail.to_owned());
     let mut magic = [0; MAGIC.len()];
     input.read_exact(&mut magic).map_err(cut)?;
@@ -50,7 +65,7 @@ fn serve(writers: &[Writer], input: &mut impl Read, output: &mut impl Write) -> 
     }
     match postcard::take_from_bytes(&read_frame_bytes(input)?) {
         Ok((Request::Start { dirs }, rest)) if dirs == writers.len() => {
-            require_room(writers, postcard::from_bytes(rest).unwrap_or_default())?;
+            require_room(writers, postcard::from_bytes(rest).unwrap_or_default(), claim)?;
         }
         _ => return Err(invalid(&format!("expected {} directories", writers.len()))),
     }
@@ -74,7 +89,7 @@ fn serve(writers: &[Writer], input: &mut impl Read, output: &mut impl Write) -> 
 }
 
 /// Fails unless each disk has room for all the directories that go to it.
-fn require_room(writers: &[Writer], sizes: Vec<u64>) -> Result<()> {
+fn require_room(writers: &[Writer], sizes: Vec<u64>, claim: ClaimRoom<'_>) -> Result<()> {
     let mut totals: HashMap<u64, u64> = HashMap::new();
     for (writer, size) in writers.iter().zip(sizes) {
         let dir = writer.root.join(Path::new(""));
@@ -82,7 +97,7 @@ fn require_room(writers: &[Writer], sizes: Vec<u64>) -> Result<()> {
             .entry(rustix::fs::stat(&dir).context("read", &dir)?.st_dev)
             .or_default();
         *total = total.saturating_add(size);
-        space::require_for_copy(&dir, *total)?;
+        claim(&dir, *total)?;
     }
     Ok(())
 }

@@ -112,7 +112,7 @@ pub(super) fn is_unmarked_copy(data: &Path, name: &str, id: &DataId) -> bool {
 }
 
 /// Returns whether the tree has anything but directories and placeholders such as `.gitkeep`.
-pub(super) fn has_files(dir: &Path) -> bool {
+pub(in crate::data) fn has_files(dir: &Path) -> bool {
     let mut pending: Vec<PathBuf> = vec![dir.to_owned()];
     let mut searched: usize = 0;
     while let Some(dir) = pending.pop() {

@@ -8,7 +8,7 @@ use crate::data::host_paths::PathProbe;
 use shoal_core::model::{DataId, DataName, DataRecord, IdGen, MAX_DATA_WRITERS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Serialises changes to the ledger's files. Readers take no lock, because each file is replaced atomically.
@@ -26,7 +26,7 @@ pub(super) struct Location {
     pub(super) name: String,
     /// The folder of a volume with `o: bind`.
     pub(super) bound_dir: Option<PathBuf>,
-    /// Whether the volume is anonymous, belongs to a plugin or mounts a file system. It then gets no identity.
+    /// Whether the volume is one container's anonymous volume, belongs to a plugin or mounts a file system. It then gets no identity.
     pub(super) is_exempt: bool,
 }
 
@@ -183,6 +183,18 @@ impl Ledger {
             .entries
             .get(name)?
             .is_some_and(|entry| entry.proof != Proof::Disk))
+    }
+
+    pub(super) fn record_of(&self, name: &str) -> io::Result<Option<DataRecord>> {
+        Ok(self.entries.get(name)?.map(|entry| entry.record))
+    }
+
+    /// Returns whether `find` has recognised a database.
+    pub(super) fn note_database(&self, at: &Location, find: fn(&Path) -> Option<String>) -> io::Result<bool> {
+        let Some(folder) = find(&self.dir(at)) else {
+            return Ok(false);
+        };
+        self.update(&at.name, |record| record.database = Some(folder.clone()))
     }
 
     /// Removes the entry, and releases its identity and `other`.
@@ -429,12 +441,7 @@ fn mark_of(entry: &Entry) -> Mark {
 fn new_entry(at: &Location, mark: Mark, proof: Proof) -> Entry {
     Entry {
         name: at.name.clone(),
-        record: DataRecord {
-            id: mark.id,
-            missing: false,
-            filled: false,
-            writers: BTreeMap::new(),
-        },
+        record: DataRecord::new(mark.id),
         bound_dir: at.bound_dir.clone(),
         proof,
         copy: mark.copy,

@@ -1,6 +1,7 @@
 //! A copy's directory among the node's volumes, and the symlink that makes a mounted mirror a volume.
 
 use crate::data::ledger::DataLedger;
+use crate::data::trash::{Deletion, Trash};
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::{
     ContainerId, ContainerState, DataUser, KillError, Runtime, Signal,
@@ -183,8 +184,14 @@ impl Site {
     pub(super) async fn unlink(&self) -> io::Result<()> {
         if self.is_linked() {
             self.set_closed(true).await?;
-            self.ledger()
-                .remove_volume(&self.name, &[], false)
+            Trash::new(&self.runtime)
+                .delete(
+                    &self.name,
+                    Deletion {
+                        now: true,
+                        force: false,
+                    },
+                )
                 .await
                 .map_err(Error::other)?;
         }

@@ -1,7 +1,7 @@
 //! Backs up volumes: runs the hooks, and keeps the containers still during the last pass over the files.
 
 use super::hooks::{HookPlan, START_TIMEOUT};
-use super::sources::DataSource;
+use super::sources::{DataSource, Description};
 use super::{DataJob, JobFailure, JobResult, Reply, Request, backups_of, end, repository_of, unexpected};
 use futures::future::join_all;
 use shoal_agent_runtime::{ContainerId, ContainerState, DataUser};
@@ -48,7 +48,12 @@ impl DataJob {
             let post = self
                 .run_hooks(&sources, service, ("post_backup", &hooks.post), wait)
                 .await;
-            result = result.and_then(|backups| post.map(|()| backups));
+            result = result.and_then(|backups| match post {
+                Ok(()) => Ok(backups),
+                Err(JobFailure(cause)) => Err(JobFailure(format!(
+                    "{cause}; the backup itself is complete, and can be restored"
+                ))),
+            });
         }
         result
     }
@@ -67,7 +72,10 @@ impl DataJob {
             let job = self.backup_job(sources, scratch.clone(), (consistency, settings.generation))?;
             let mut process = self.worker.facts.data_program.start(&job).await?;
             let captured = match consistency {
-                Consistency::Live => Ok(()),
+                Consistency::Live => self
+                    .unless_cancelled(self.await_captured(&mut process))
+                    .await
+                    .flatten(),
                 Consistency::Pause => {
                     self.capture_frozen(&mut process, sources, Duration::from_nanos(settings.max_pause_ns))
                         .await
@@ -79,7 +87,7 @@ impl DataJob {
             };
             let outcome = match captured {
                 Ok(()) => self
-                    .unless_cancelled(self.commit(&mut process, consistency, sources, plan))
+                    .unless_cancelled(self.commit(&mut process, sources, plan))
                     .await
                     .flatten(),
                 Err(error) => Err(error),
@@ -97,22 +105,9 @@ impl DataJob {
     async fn commit(
         &self,
         process: &mut DataProcess,
-        consistency: Consistency,
         sources: &[DataSource],
         plan: &HookPlan,
     ) -> JobResult<Vec<Backup>> {
-        if consistency == Consistency::Live {
-            // A live backup has no last pass, so it reads files until it is saved.
-            let outcome = self.outcome(process).await?;
-            self.check_skipped(sources, plan)
-                .await
-                .map_err(|JobFailure(cause)| {
-                    JobFailure(format!(
-                        "{cause}, and do not restore this one, which is already in the store"
-                    ))
-                })?;
-            return Ok(backups_of(outcome));
-        }
         self.verify().await?;
         self.check_skipped(sources, plan).await?;
         process.send(Command::Commit).await?;
@@ -133,7 +128,10 @@ impl DataJob {
                 generation,
                 lineage: volume.lineage.clone().map(TryInto::try_into).transpose()?,
                 exclude: volume.exclude.clone(),
-                description: serde_json::to_string(&source.description)?,
+                description: serde_json::to_string(&Description {
+                    exclude: Some(volume.exclude.clone()),
+                    ..source.description.clone()
+                })?,
             })
         });
         Ok(Job::Backup(BackupJob {
@@ -160,8 +158,14 @@ impl DataJob {
         users: &[DataUser],
     ) -> JobResult<()> {
         process.send(Command::Quiesced).await?;
+        self.await_captured(process).await?;
+        self.check_undisturbed(sources, users).await
+    }
+
+    /// Waits until `shoal-data` no longer reads the files.
+    async fn await_captured(&self, process: &mut DataProcess) -> JobResult<()> {
         match self.next_event(process).await? {
-            Event::Captured => self.check_undisturbed(sources, users).await,
+            Event::Captured => Ok(()),
             other => Err(unexpected(&other)),
         }
     }

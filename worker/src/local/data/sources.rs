@@ -27,7 +27,7 @@ pub(super) struct DataSource {
 }
 
 /// What a node needs, apart from the files, to create a volume again. Backups store it as JSON.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Description {
     /// The name under which it was backed up.
@@ -40,6 +40,9 @@ pub(super) struct Description {
     pub(super) options: BTreeMap<String, String>,
     /// Whether it is a compose project's directory.
     pub(super) is_project: bool,
+    /// The patterns of the paths that a backup has left out. Backups of earlier releases do not record them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) exclude: Option<Vec<String>>,
 }
 
 impl DataSource {

@@ -4,7 +4,7 @@ use super::sources::{DataSource, NodeData};
 use super::{JobFailure, JobResult};
 use crate::data::host_paths::Action;
 use shoal_agent_runtime::volumes::{DataPlace, Destination, VolumeSpec};
-use shoal_core::model::{DataId, DataName, VolumeDriver};
+use shoal_core::model::{DataId, DataName, VolumeDriver, syntax::backup::Excludes};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -29,6 +29,7 @@ impl DataSource {
                 ..VolumeSpec::default()
             },
             part: None,
+            kept: Vec::new(),
             replaces,
             is_project: description.is_project,
         }
@@ -72,6 +73,16 @@ impl NodeData {
             .await?
         {
             volumes.unmount(&name).await?;
+        }
+        for (index, destination) in destinations
+            .iter()
+            .enumerate()
+            .filter(|(_, destination)| !destination.kept.is_empty())
+        {
+            let excludes = Excludes::parse(&destination.kept).map_err(JobFailure)?;
+            let is_kept =
+                move |path: &Path, is_directory| excludes.matches(&path.to_string_lossy(), is_directory);
+            volumes.carry_over(operation, index, is_kept).await?;
         }
         let kept = volumes.install(operation, suffix("before", time)).await?;
         for Destination { name, is_project, .. } in destinations {

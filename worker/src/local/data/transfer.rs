@@ -134,6 +134,9 @@ impl DataJob {
     }
 
     pub(super) async fn set_aside(&self, reason: StaleReason) -> JobResult<()> {
+        if reason == StaleReason::Replaced {
+            return self.delete().await;
+        }
         let sources = self.sources().await?;
         self.stopped_users(&sources).await?;
         for source in &sources {
@@ -160,6 +163,17 @@ impl DataJob {
         let original = serde_json::from_str(description)
             .ok()
             .filter(|it: &Description| it.name == *name);
+        let kept = original
+            .as_ref()
+            .map(|original| original.exclude.as_ref().unwrap_or(&volume.exclude).clone());
+        let kept = kept.unwrap_or_default();
+        if !exists && !kept.is_empty() {
+            let warning = format!(
+                "the backup of {name} excludes {}, so the restored volume lacks those files",
+                kept.join(", ")
+            );
+            self.warnings.lock().await.push(warning);
+        }
         // A task that was rejected here for lack of the folder has left a volume that binds it.
         let is_other = match &source.description.bound_dir {
             Some(dir) => original.as_ref().and_then(|it| it.bound_dir.as_ref()) != Some(dir),
@@ -189,6 +203,7 @@ impl DataJob {
         }
         Ok(Destination {
             part: (exists && !volume.path.is_empty()).then(|| PathBuf::from(&volume.path)),
+            kept,
             ..source.destination(replaces)
         })
     }

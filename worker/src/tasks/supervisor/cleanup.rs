@@ -59,6 +59,15 @@ impl<R: TaskRuntime> Supervisor<R> {
         }
     }
 
+    /// Gives the anonymous volumes of these tasks' containers to their replicas, which keep them since an upgrade was finalised.
+    pub(super) async fn adopt_volumes(&self, ids: &[TaskId]) {
+        for task in ids.iter().filter_map(|id| self.set.tasks.get(id)) {
+            if let Some(posted) = self.shared.board.get(&task.id) {
+                self.shared.runtime.adopt_volumes(&posted.container, task).await;
+            }
+        }
+    }
+
     /// Removes the writable layers of standalone containers that were removed while this node or its daemon
     /// was down. Call this only with the full assignment set, which includes a task for every standalone
     /// container that still exists.

@@ -167,6 +167,8 @@ pub struct ImageFacts {
     /// The shell that runs a health check command. Empty for `/bin/sh -c`.
     pub shell: Vec<String>,
     pub stop_signal: Option<Signal>,
+    /// The paths at which the image declares volumes.
+    pub volumes: std::collections::BTreeSet<String>,
 }
 
 /// The PID and start time of a running process.
@@ -200,6 +202,9 @@ pub struct Report {
     /// While the task waits for another writer of its data, that writer.
     #[serde(default)]
     pub blocker: Option<TaskId>,
+    /// Whether the container has anonymous volumes that its replica keeps.
+    #[serde(default)]
+    pub has_anonymous_volumes: bool,
 }
 
 /// The last kind of hooks that has completed in this attempt, so that a later daemon does not rerun them.
@@ -232,6 +237,7 @@ impl Report {
             hooks,
             reason: None,
             blocker: None,
+            has_anonymous_volumes: false,
         }
     }
 
@@ -249,6 +255,7 @@ impl Report {
             hooks: HooksRun::default(),
             reason: None,
             blocker: None,
+            has_anonymous_volumes: false,
         };
     }
 }

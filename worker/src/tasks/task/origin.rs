@@ -93,6 +93,7 @@ pub fn origin(
             hooks: HooksRun::default(),
             reason: None,
             blocker: None,
+            has_anonymous_volumes: false,
         }),
         None if last.is_some_and(|last| last.reason == Some(TaskReason::NodeShutdown)) => Origin::Stopped {
             attempt,

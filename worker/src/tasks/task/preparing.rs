@@ -58,6 +58,10 @@ impl TaskMachine {
         match result {
             Ok(image) => {
                 self.image = image;
+                self.report.has_anonymous_volumes = self.task.keeps_anonymous_volumes
+                    && crate::tasks::translate::anonymous_paths(&self.task, &self.image.volumes)
+                        .next()
+                        .is_some();
                 self.create(now);
             }
             Err(failure) => self.reject(failure, now),
@@ -68,11 +72,12 @@ impl TaskMachine {
         if self.should_stop() {
             return self.end(TaskOutcome::shutdown(None), now);
         }
-        // The task's predecessor may still use the plugin's volume or the writable layer.
+        // The task's predecessor may still use the plugin's volume or the writable layer, or write to an anonymous volume.
         let is_exclusive = crate::tasks::translate::plugin_mounts(&self.task)
             .next()
             .is_some()
-            || self.task.keeps_files();
+            || self.task.keeps_files()
+            || self.report.has_anonymous_volumes;
         if self.desired < DesiredState::Running && is_exclusive {
             self.phase = Phase::Deferred;
             return self.set_status(TaskState::Ready, "ready to start", None);
@@ -164,7 +169,7 @@ impl TaskMachine {
         self.restart_delay_until = self.restart_delay_until.filter(|until| *until > now);
         let held = self.restart_delay_until.is_some();
         if self.desired == DesiredState::Running && !held && !self.awaits_client(now) {
-            if writers::writes(&self.task.spec.container) {
+            if writers::writes(&self.task.spec.container) || self.report.has_anonymous_volumes {
                 self.check_writers();
             } else {
                 self.check_ports();

@@ -4,7 +4,8 @@ use crate::tasks::assignment::AssignedTask;
 use shoal_agent_runtime::plugins::plugin_name;
 use shoal_agent_runtime::volumes::{Seed, VolumeSpec};
 use shoal_agent_runtime::{ContainerId, Mount, MountKind};
-use shoal_core::model::{self, BindRecursive, IpcMode, MountSource, Propagation, VolumeDriver};
+use shoal_core::data::volumes::anonymous;
+use shoal_core::model::{self, BindRecursive, IpcMode, MountSource, Propagation, VolumeDriver, VolumeSlot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -20,8 +21,9 @@ pub fn anonymous_volumes(id: &ContainerId, task: &AssignedTask) -> Vec<String> {
     let anonymous = |mount: &model::Mount| matches!(mount.source, MountSource::Volume { name: None, .. });
     let mounts = task.spec.container.mounts.iter().enumerate();
     mounts
-        .filter(|(_, mount)| anonymous(mount) && !task.keeps_files())
+        .filter(|(_, mount)| anonymous(mount))
         .map(|(index, mount)| anonymous_name(id, task, index, &mount.target))
+        .filter(|name| is_anonymous_of(id, name))
         .collect()
 }
 
@@ -125,11 +127,29 @@ pub(super) fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<Stri
         .collect()
 }
 
+/// Returns the paths whose anonymous volumes a replica can keep. `declared` holds the image's volume paths.
+pub fn anonymous_paths<'a>(
+    task: &'a AssignedTask,
+    declared: &'a BTreeSet<String>,
+) -> impl Iterator<Item = &'a String> {
+    let mounted = task.spec.container.mounts.iter().map(|mount| &mount.target);
+    let paths = mounted.chain(declared.iter().filter(|path| path.starts_with('/')));
+    paths.filter(|path| can_be_kept(task, path))
+}
+
+fn can_be_kept(task: &AssignedTask, path: &str) -> bool {
+    let mut replaced = anonymous::replaced_paths(&task.spec.container);
+    !task.own && replaced.all(|other| Path::new(other) != Path::new(path))
+}
+
 /// Returns the name of an anonymous volume. One that outlives its container is named after its path instead of its index.
 fn anonymous_name(id: &ContainerId, task: &AssignedTask, index: usize, target: &str) -> String {
-    let kept = model::kept_files::volume(&task.service, &task.slot, &task.spec.container, target);
-    match kept {
-        Some(name) if task.keeps_files() => name,
+    let container = &task.spec.container;
+    if task.keeps_anonymous_volumes && can_be_kept(task, target) {
+        return VolumeSlot::new(&task.service_name, &task.slot).volume(target);
+    }
+    match model::kept_files::volume(&task.service, &task.slot, container, target) {
+        Some(name) if task.keeps_files() && !container.lifecycle.is_ephemeral(target) => name,
         _ => model::anonymous_volume(id.as_str(), index),
     }
 }

@@ -7,6 +7,7 @@ use shoal_core::model::{
     RestorePoint, Retention, S3Bucket, SecretText, StackBackups, StaleCopy, StaleReason, StoreLocation,
     VolumeOperation, VolumeReplica,
 };
+use shoal_core::model::{DataRecord, DeletedVolume, VolumeOwner};
 
 impl ValueGen {
     pub(super) fn backup_store(&mut self) -> BackupStore {
@@ -196,7 +197,7 @@ impl ValueGen {
             stale: self.list(|d| StaleCopy {
                 node: d.node_id(),
                 hostname: d.text(),
-                reason: d.pick(&[StaleReason::Moved, StaleReason::Diverged]),
+                reason: d.pick(&[StaleReason::Moved, StaleReason::Diverged, StaleReason::Replaced]),
             }),
         }
     }
@@ -225,11 +226,41 @@ impl ValueGen {
                 data: d.maybe(|d| DataId::mint(&mut d.ids)),
                 path: d.text(),
                 supersedes: d.number(),
+                deleted: d.maybe(Self::deleted_volume),
             }),
             step: self.pick(&[S::Copying, S::Stopping, S::Installing, S::Completed, S::Failed]),
             attempts: self.number_u32(),
             error: self.text(),
             staged: self.flag(),
+        }
+    }
+
+    pub(super) fn data_record(&mut self) -> DataRecord {
+        DataRecord {
+            id: DataId::mint(&mut self.ids),
+            missing: self.flag(),
+            filled: self.flag(),
+            writers: self.map(Self::number_u32),
+            owner: self.maybe(|d| VolumeOwner {
+                service: d.service_id(),
+                is_outlasted: d.flag(),
+            }),
+            database: self.maybe(Self::text),
+        }
+    }
+
+    fn deleted_volume(&mut self) -> DeletedVolume {
+        DeletedVolume {
+            id: self.text(),
+            name: self.text(),
+            deleted_at: self.wall(),
+            size: self.number(),
+            is_anonymous: self.flag(),
+            stack: self.text(),
+            replica_volume: self.maybe(Self::text),
+            data: self.maybe(|d| DataId::mint(&mut d.ids)),
+            writers: self.map(Self::number_u32),
+            payloads: self.list(Self::payload_key),
         }
     }
 }

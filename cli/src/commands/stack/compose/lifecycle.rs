@@ -317,12 +317,8 @@ pub(in crate::commands::stack) async fn remove(
             reference: service.id.to_string(),
             request_id: request_id(),
         };
-        destination
-            .connection
-            .control()
-            .remove_service(request)
-            .await
-            .map_err(rpc_error)?;
+        let removed = destination.connection.control().remove_service(request).await;
+        service::print_notes(&removed.map_err(rpc_error)?.get_ref().notes);
     }
     wait_for_removal(
         &destination.connection,

@@ -13,7 +13,10 @@ use crate::{
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 use shoal_api::v1;
-use shoal_core::model::{Mount, MountSource, ServiceSpec};
+use shoal_core::{
+    model::{Mount, MountSource, ServiceSpec, VolumeSlot},
+    store::format,
+};
 use std::{collections::BTreeSet, fmt};
 
 const COPY: &str = r#"exec bash -o pipefail -c 'tar -C "$0" --format=posix --sparse --numeric-owner --xattrs --xattrs-include="*" -c . | shoal volume "${@:2}" import --replace "$1"' "$@""#;
@@ -43,6 +46,8 @@ pub(super) async fn plan<'a>(
     engines: &'a [Engine],
 ) -> Result<Vec<VolumeCopy<'a>>> {
     let mut copies = Vec::new();
+    let version = connection.control().version(v1::VersionRequest::default()).await;
+    let keeps_anonymous = version.map_err(rpc_error)?.get_ref().entry_format >= format::KEPT_DATA;
     let history =
         import.home.info["Swarm"]["Cluster"]["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"].as_i64();
     for (key, service) in &mut import.spec.services {
@@ -79,8 +84,17 @@ pub(super) async fn plan<'a>(
                     import.warnings.push(format!("a replica of service {key} leaves the files of its anonymous volume {target} in Docker"));
                     continue;
                 }
-                name = name_anonymous(service, target);
-                import.warnings.push(format!("service {key} has files in an anonymous volume, which becomes {name}; mount it at {target} in the compose file, or the next deploy starts without them"));
+                if keeps_anonymous && !service.mode.is_job() {
+                    let number = u32::from(!service.mode.is_global());
+                    name = VolumeSlot {
+                        service: &service.name,
+                        number,
+                    }
+                    .volume(target);
+                } else {
+                    name = name_anonymous(service, target);
+                    import.warnings.push(format!("service {key} has files in an anonymous volume, which becomes {name}; mount it at {target} in the compose file, or the next deploy starts without them"));
+                }
             }
             add(
                 &mut copies,

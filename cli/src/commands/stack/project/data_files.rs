@@ -4,10 +4,16 @@
 //! node, so a file is data only if the Compose file or the file itself indicates it.
 
 use super::binds::{Cluster, PathKind, Project};
+use crate::failure::hinted;
+use anyhow::Result;
 use shoal_core::model::{MountSource, StackSpec};
 use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
 
 const SQLITE_HEADER: &str = "SQLite format 3\0";
+/// The byte of that header which is `WAL_VERSION` if the database has a write-ahead log.
+const WRITE_VERSION_OFFSET: usize = 18;
+const WAL_VERSION: u8 = 2;
+
 const KEEPERS: [&str; 4] = [".gitignore", ".gitkeep", ".keep", ".DS_Store"];
 const DATA_EXTENSIONS: [&str; 4] = ["db", "log", "sqlite", "sqlite3"];
 
@@ -43,6 +49,40 @@ pub(super) fn find(
     files.map(|(path, _)| path.clone()).collect()
 }
 
+/// Rejects a writable mount of a single SQLite file. The newest commits are in a file beside it, which ends with the container.
+///
+/// Without a write-ahead log, that file exists only during a transaction, and a laptop's container keeps it through a crash.
+pub(super) fn check_databases(stack: &StackSpec, is_local: impl Fn(&String) -> bool) -> Result<()> {
+    for (name, service) in &stack.services {
+        let container = &service.task.container;
+        for mount in container.mounts.iter().filter(|mount| !mount.read_only) {
+            let MountSource::Bind { path, .. } = &mount.source else {
+                continue;
+            };
+            if !is_local(path) || PathKind::detect(path) != PathKind::File {
+                continue;
+            }
+            let file = Path::new(path);
+            let start = first_bytes(file).unwrap_or_default();
+            let is_database = start.starts_with(SQLITE_HEADER.as_bytes());
+            let has_log = is_database && start.get(WRITE_VERSION_OFFSET) == Some(&WAL_VERSION);
+            let becomes_database = is_blank(file)
+                && file
+                    .extension()
+                    .is_some_and(|text| text == "sqlite" || text == "sqlite3");
+            if has_log || (!container.keeps_files() && (is_database || becomes_database)) {
+                let message = format!(
+                    "service {name} mounts the SQLite database {path} as a single file, so its log, which has the newest commits, would be lost with the container"
+                );
+                let hint = "Move the file into a folder, and mount that folder. If a deployed service has changed the database, first \
+                            fetch it and its -wal file with `shoal cp`. If it is only read, mount it with :ro.";
+                return Err(hinted(message, hint));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether the file has no content, or serves only to keep its directory in version control.
 pub(super) fn is_placeholder(path: &Path) -> bool {
     is_blank(path) || KEEPERS.iter().any(|name| path.ends_with(name))
@@ -55,14 +95,14 @@ fn is_blank(path: &Path) -> bool {
 
 fn first_bytes(path: &Path) -> Option<Vec<u8>> {
     let mut start = Vec::new();
-    let mut file = File::open(path).ok()?.take(SQLITE_HEADER.len() as u64);
+    let mut file = File::open(path).ok()?.take(WRITE_VERSION_OFFSET as u64 + 1);
     file.read_to_end(&mut start).ok().map(|_| start)
 }
 
 /// Returns whether the file is a placeholder for the application to fill, a database or a log.
 fn looks_written(path: &Path) -> bool {
     is_blank(path)
-        || first_bytes(path).is_some_and(|start| start == SQLITE_HEADER.as_bytes())
+        || first_bytes(path).is_some_and(|start| start.starts_with(SQLITE_HEADER.as_bytes()))
         || path.file_name().is_some_and(|name| name == "acme.json")
         || path
             .extension()

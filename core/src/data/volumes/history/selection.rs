@@ -73,7 +73,7 @@ pub fn select(repositories: &[Candidates], query: BackupQuery<'_>) -> Result<Sel
         .filter(|(_, it)| !chosen.contains(it));
     warnings.extend(skipped.map(|(repository, newest)| {
         format!(
-            "{} has the newer backup {}, whose instant the other volumes lack; restore that volume alone to get it",
+            "{} has the newer backup {}, whose instant the other volumes lack; --mix-instants restores it",
             repository.subject,
             describe(newest)
         )

@@ -6,13 +6,27 @@ use crate::containers::{
     mounts,
 };
 use serde_json::{Value, json};
-use shoal_core::model::{Mount, MountSource, Propagation, syntax::VolumeFields};
+use shoal_core::model::{
+    Mount, MountSource, Propagation, VolumeSlot, is_anonymous_volume_of, syntax::VolumeFields,
+};
 use shoal_docker_json::extend;
 
 impl ContainerView {
     /// Returns the mounts. `host` is the container's `HostConfig`, and `image` its image's OCI configuration.
     pub(super) fn mounts(&self, host: &Value, image: &Value, context: &InspectContext) -> Value {
-        let all = mounts::all(&self.id, &self.spec, image);
+        let mut all = mounts::all(&self.id, &self.spec, image);
+        for mount in &mut all {
+            if let Some((service, slot)) = &self.replica
+                && let MountSource::Volume { name: Some(name), .. } = &mut mount.source
+                && is_anonymous_volume_of(&self.id, name)
+            {
+                let kept = VolumeSlot::new(service, slot).volume(&mount.target);
+                let exists = |name: &str| context.volumes.iter().any(|volume| volume.name == name);
+                if !exists(name) && exists(&kept) {
+                    *name = kept;
+                }
+            }
+        }
         all.iter()
             .filter_map(|mount| describe(mount, host, context))
             .collect()

@@ -1,6 +1,7 @@
 //! Feeds the receiver with random and hostile streams.
 
 use super::*;
+use crate::space;
 use crate::tree::{self, Attributes, Entry, Kind, Phase, Root};
 use proptest::{collection::vec, prelude::*, sample::select};
 use std::{ffi::OsString, fs};
@@ -109,11 +110,22 @@ fn only_a_complete_stream_leaves_a_directory() {
     let sandbox = Sandbox::new();
     let stream = valid_stream();
     for length in 0..stream.len() {
-        let result = receive_from(&[sandbox.target()], &mut &stream[..length], &mut Vec::new());
+        let result = receive_from(
+            &[sandbox.target()],
+            &mut &stream[..length],
+            &mut Vec::new(),
+            &space::require_for_copy,
+        );
         assert!(matches!(result, Err(Error::StreamCut(_))), "{length}: {result:?}");
         assert!(!sandbox.target().exists());
     }
-    receive_from(&[sandbox.target()], &mut &stream[..], &mut Vec::new()).unwrap();
+    receive_from(
+        &[sandbox.target()],
+        &mut &stream[..],
+        &mut Vec::new(),
+        &space::require_for_copy,
+    )
+    .unwrap();
     assert_eq!(fs::read(sandbox.target().join("file")).unwrap(), b"\0data");
 }
 
@@ -121,7 +133,12 @@ fn only_a_complete_stream_leaves_a_directory() {
 fn an_oversized_frame_is_refused_before_it_is_read() {
     let stream = [&MAGIC[..], &[0xff; 4]].concat();
     let sandbox = Sandbox::new();
-    let result = receive_from(&[sandbox.target()], &mut &stream[..], &mut Vec::new());
+    let result = receive_from(
+        &[sandbox.target()],
+        &mut &stream[..],
+        &mut Vec::new(),
+        &space::require_for_copy,
+    );
     assert!(matches!(result, Err(Error::InvalidStream(_))), "{result:?}");
 }
 
@@ -154,7 +171,7 @@ proptest! {
         for (index, byte) in edits {
             *index.get_mut(&mut stream) = byte;
         }
-        let result = receive_from(&[sandbox.target()], &mut &stream[..], &mut Vec::new());
+        let result = receive_from(&[sandbox.target()], &mut &stream[..], &mut Vec::new(), &space::require_for_copy);
         prop_assert_eq!(result.is_ok(), sandbox.target().exists());
         prop_assert_eq!(sandbox.surroundings(), before);
     }
