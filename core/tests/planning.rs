@@ -26,6 +26,10 @@ mod growth;
 #[path = "planning/identity.rs"]
 mod identity;
 #[cfg(test)]
+#[path = "planning/kept_data.rs"]
+mod kept_data;
+
+#[cfg(test)]
 #[path = "planning/large.rs"]
 mod large;
 #[cfg(test)]

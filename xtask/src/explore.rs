@@ -27,6 +27,9 @@ pub(crate) struct ExploreArgs {
     /// Run the operator that restructures its project, instead of the one that meets faults
     #[arg(long, conflicts_with = "script")]
     refactoring: bool,
+    /// Run the operator that deletes and undeletes volumes
+    #[arg(long, conflicts_with_all = ["script", "refactoring"])]
+    deletions: bool,
 }
 
 pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
@@ -38,6 +41,8 @@ pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
     let mut test = slow_tests();
     let name = if args.script.is_some() {
         "a_random_operator"
+    } else if args.deletions {
+        "random::rounds_of_deletions"
     } else if args.refactoring {
         "random::rounds_of_refactoring"
     } else {

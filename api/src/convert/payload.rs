@@ -42,6 +42,7 @@ wire_struct!(KeptSecret <=> v1::KeptSecret {
     spec,
     data,
     idle_since,
+    identities,
 });
 
 wire_struct!(PayloadUse <=> v1::PayloadUse {

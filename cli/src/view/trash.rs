@@ -52,5 +52,8 @@ pub(crate) fn listing(nodes: Vec<NodeTrash>, now: WallTime) -> Result<Listing> {
 
 /// Describes the period of a trash within a sentence.
 pub(crate) fn describe_period(period: Duration) -> String {
+    if period.is_zero() {
+        return "off".to_owned();
+    }
     human_duration(period).to_lowercase()
 }

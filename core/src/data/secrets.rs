@@ -12,7 +12,7 @@ use super::{
     },
 };
 use crate::{
-    model::{KeptSecret, PayloadKey, PayloadKind, PayloadSpec, PayloadVersion, Service, WallTime},
+    model::{DataId, KeptSecret, PayloadKey, PayloadKind, PayloadSpec, PayloadVersion, Service, WallTime},
     review::data::is_system,
     store::StoreView,
 };
@@ -86,6 +86,30 @@ pub(crate) fn exists(view: &StoreView, data: &str) -> bool {
     })
 }
 
+/// Returns the identities of the copies that the nodes have of the data.
+pub(crate) fn identities<'a>(view: &'a StoreView, data: &'a str) -> impl Iterator<Item = &'a DataId> {
+    let descriptions = view.nodes().filter_map(|node| node.description.as_ref());
+    descriptions.flat_map(move |node| {
+        let matching = node
+            .data
+            .iter()
+            .take_while(|_| data.contains('*'))
+            .filter(|(name, _)| overlap(data, name));
+        matching
+            .map(|(_, record)| record)
+            .chain(node.data.get(data))
+            .map(|record| &record.id)
+    })
+}
+
+/// Returns whether the data that now has this name was written with the version. Remote data has no identity.
+pub(crate) fn is_for_present(view: &StoreView, kept: &KeptSecret, data: &str) -> bool {
+    if kept.identities.is_empty() {
+        return kept.idle_since.is_none() && exists(view, data);
+    }
+    identities(view, data).any(|id| kept.identities.contains(id))
+}
+
 /// Returns whether the version is due for [`aged`].
 pub(crate) fn is_due(view: &StoreView, version: &PayloadVersion, now: WallTime) -> bool {
     version.kept.is_some() && aged(view, version, now).as_ref() != version.kept.as_ref()
@@ -100,9 +124,10 @@ pub(crate) fn aged(view: &StoreView, version: &PayloadVersion, now: WallTime) ->
         None => kept
             .data
             .iter()
-            .any(|data| has_backups(view, data) || (kept.idle_since.is_none() && exists(view, data))),
+            .any(|data| has_backups(view, data) || is_for_present(view, &kept, data)),
     };
     if is_needed {
+        kept.idle_since = None;
         return Some(kept);
     }
     let since = *kept.idle_since.get_or_insert(now);

@@ -33,9 +33,15 @@ pub(super) fn record(tx: &mut Transaction<'_>) {
             let kept = version.kept.get_or_insert_with(|| KeptSecret {
                 spec: secret.spec.clone(),
                 data: Default::default(),
+                identities: Default::default(),
                 idle_since: None,
             });
             kept.data.extend(data.iter().cloned());
+            kept.identities.extend(
+                data.iter()
+                    .flat_map(|name| secrets::identities(base, name))
+                    .cloned(),
+            );
             if version != **current {
                 tx.put(version);
             }
@@ -126,16 +132,13 @@ pub fn removed_secret_names(view: &StoreView, data: &str) -> Vec<String> {
 }
 
 fn removed_secrets<'a>(view: &'a StoreView, data: &str) -> Vec<BoundSecret<'a>> {
-    if !secrets::exists(view, data) {
-        return Vec::new();
-    }
     let mut bound = secrets::bound_to(view, data);
     bound.retain(|secret| {
         let is_for_present_data = secret
             .version
             .kept
             .as_ref()
-            .is_some_and(|kept| kept.idle_since.is_none());
+            .is_some_and(|kept| secrets::is_for_present(view, kept, data));
         is_for_present_data && view.payload(&secret.version.key.payload).is_none()
     });
     let mut removed = newest_by_name(bound);

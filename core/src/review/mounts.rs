@@ -190,7 +190,7 @@ fn empty_start(change: &Transition<'_>, new: &MountedData<'_>) -> Option<Finding
     let mut replicas = view.cluster_volume(&new.name)?.replicas.values();
     replicas.find(|replica| replica.backup.last.is_some() && view.node(&replica.node).is_some())?;
     let message = format!(
-        "{new} starts empty, although it has backups; see `shoal backup ls {}`",
+        "{new} starts empty, although it has backups; see `shoal volume ls --deleted` and `shoal backup ls {}`",
         new.name
     );
     Some(FindingCode::StartsEmpty.about(&new.name, message))

@@ -54,14 +54,16 @@ fn replacement(change: &Transition<'_>, data: &str) -> Option<Finding> {
         |used: &[UsedSecret<'_>], content: &PayloadContent| used.iter().any(|(_, own)| *own == content);
     let was_used = |secret: &BoundSecret<'_>| {
         if had.is_empty() {
-            is_latest(change.before, secret)
+            is_latest(change.before, secret, data)
         } else {
             is_among(&had, &secret.version.content)
         }
     };
-    let lost = bound
+    // An undelete stores an earlier value again, so one value can have several versions.
+    let candidates = bound
         .iter()
-        .find(|secret| was_used(secret) && !is_among(&gets, &secret.version.content))?;
+        .filter(|secret| was_used(secret) && !is_among(&gets, &secret.version.content));
+    let lost = candidates.max_by_key(|secret| secret.version.meta.created_at)?;
     let (other, _) = gets.iter().find(|(spec, content)| {
         let is_known =
             is_among(&had, content) || bound.iter().any(|secret| secret.version.content == **content);
@@ -83,7 +85,11 @@ fn replacement(change: &Transition<'_>, data: &str) -> Option<Finding> {
         "{} {data} was written with the generated secret {name}, and would now get another value from {}, which a database \
          does not accept as its password; {remedy}",
         volumes::noun(data),
-        other.name
+        if other.name == *name {
+            "a new secret of that name"
+        } else {
+            &other.name
+        }
     );
     Some(FindingCode::SecretReplaced.about(data, message))
 }
@@ -102,13 +108,14 @@ fn used_with<'a>(view: &'a StoreView, data: &str) -> Vec<UsedSecret<'a>> {
 }
 
 /// Returns whether the version is the one that the data on the nodes was last written with.
-fn is_latest(view: &StoreView, secret: &BoundSecret<'_>) -> bool {
+fn is_latest(view: &StoreView, secret: &BoundSecret<'_>, data: &str) -> bool {
     let key = &secret.version.key;
-    let is_idle = secret
+    secret
         .version
         .kept
         .as_ref()
-        .is_some_and(|kept| kept.idle_since.is_some());
-    view.payload(&key.payload)
-        .map_or(!is_idle, |payload| payload.version == key.number)
+        .is_none_or(|kept| secrets::is_for_present(view, kept, data))
+        && view
+            .payload(&key.payload)
+            .is_none_or(|payload| payload.version == key.number)
 }

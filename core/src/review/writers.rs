@@ -65,7 +65,7 @@ fn of_data(change: &Transition<'_>, data: &str, old: &[Writer<'_>], new: &[Write
     let cause = describe_growth(change, data, (old, new), false)?;
     Some(FindingCode::SecondWriter.about(
         data,
-        format!("{subject} gets a second writer, which would corrupt a database: {cause}"),
+        format!("{subject} gets a second writer, which suits plain files but no database: {cause}"),
     ))
 }
 

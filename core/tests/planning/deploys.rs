@@ -272,8 +272,9 @@ fn policies_without_effect_are_reported() {
         ("anonymous", |it| {
             mount(it).source = MountSource::volume(None, false);
         }),
-        ("/data/ of service shop_db", |it| {
+        ("/data of service shop_db", |it| {
             mount(it).target = "/other".into();
+            db(it).mode = Mode::Replicated { replicas: 2 };
         }),
         ("has no effect", |it| {
             mount(it).source = MountSource::Tmpfs {
@@ -315,11 +316,12 @@ fn only_data_that_can_split_is_reported() {
         });
     });
     let mut cases = vec![
-        (true, app(|_| {})),
-        (true, autoscaled),
+        (false, app(|_| {})),
+        (false, autoscaled),
+        (true, app(|it| it.task.placement.max_replicas_per_node = 1)),
         (true, app(|it| it.mode = Mode::Global)),
         (
-            true,
+            false,
             app(|it| {
                 it.mode = Mode::ReplicatedJob {
                     completions: 2,

@@ -80,11 +80,13 @@ fn bad_input_is_refused_before_anything_stops() {
             .unwrap_err()
             .contains("cannot shrink")
     );
-    assert!(
-        change(&mut world, MirrorChange::Delete, "")
-            .unwrap_err()
-            .contains("in use by db")
-    );
+    for removal in [MirrorChange::Delete, MirrorChange::UnmirrorUnused] {
+        assert!(
+            change(&mut world, removal, "")
+                .unwrap_err()
+                .contains("in use by db")
+        );
+    }
     assert_eq!(nodes_of(&world, "db"), [Some(one)]);
 }
 

@@ -99,6 +99,22 @@ fn cluster_in(mut world: World) -> (World, NodeId, NodeId) {
     (world, one, two)
 }
 
+/// Gives `db` a second replica with volumes of its own.
+fn add_separate_replica(world: &mut World) {
+    let old = world.view().service_by_name("db").unwrap();
+    let mut spec = old.spec.clone();
+    spec.mode = Mode::Replicated { replicas: 2 };
+    spec.automation.affinity.apart = vec!["db".to_owned()];
+    let request = Request::UpdateService {
+        reference: "db".to_owned(),
+        version: old.meta.version,
+        spec,
+        force: false,
+    };
+    world.request(&request).unwrap();
+    world.settle();
+}
+
 fn add_store(world: &mut World) {
     let store = BackupStore {
         name: "far".to_owned(),
@@ -218,12 +234,7 @@ fn a_move_takes_all_volumes_of_a_task_and_stops_it_only_for_the_last_pass() {
     );
 
     // A second replica must not start on the old copy.
-    world
-        .request(&Request::ScaleServices {
-            scales: vec![("db".to_owned(), 2)],
-        })
-        .unwrap();
-    world.settle();
+    add_separate_replica(&mut world);
     assert!(
         why(&world, "db").contains("on node n1 is being set aside"),
         "{}",
@@ -482,12 +493,7 @@ fn a_global_task_stops_for_a_restore_and_returns() {
 #[test]
 fn a_replica_of_a_volume_has_the_number_of_its_task() {
     let (mut world, _, two) = cluster();
-    world
-        .request(&Request::ScaleServices {
-            scales: vec![("db".to_owned(), 2)],
-        })
-        .unwrap();
-    world.settle();
+    add_separate_replica(&mut world);
     world.run_workers();
     schedule(&mut world);
     let backup = OperationRequest::Backup {

@@ -1,7 +1,7 @@
 //! Private registries: which credentials are used for pulls and pushes.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Registry, WAIT_TIMEOUT, text, until};
+use shoal_tests::{Host, Registry};
 use std::{io::Write, path::Path, process::Stdio};
 
 const SERVER: &str = "127.0.0.1:5000";
@@ -134,7 +134,7 @@ fn login_allows_private_images_without_leaking_password() -> Result<()> {
     host.finish()
 }
 
-/// Resolves the image with valid credentials, then pulls it with expired ones.
+/// Stores valid credentials, and then offers expired ones.
 fn check_expired_login(host: &Host, user: &str) -> Result<()> {
     let nowhere = ["--constraint", "node.labels.none==1", "-d"];
     let image = ["--with-registry-auth", IMAGE, "stamp"];
@@ -144,15 +144,41 @@ fn check_expired_login(host: &Host, user: &str) -> Result<()> {
     std::fs::write(host.dir().join("docker/config.json"), expired)?;
     let somewhere = ["--constraint-rm", "node.labels.none==1"];
     let with_login = ["--with-registry-auth", "-d", "b"];
-    let update = [&["service", "update"][..], &somewhere, &with_login].concat();
-    succeeds(host, &update, "")?;
-    until("the task to report the rejected login", WAIT_TIMEOUT, || {
-        let tasks = host.tasks("b")?;
-        let printed = tasks.iter().map(|task| text(task, "Error")).collect::<String>();
-        ensure!(printed.contains("refuses") && printed.contains(user), "{tasks:?}");
-        ensure!(!printed.contains("expired-one"), "{printed}");
-        Ok(())
-    })
+    let printed = succeeds(
+        host,
+        &[&["service", "update"][..], &somewhere, &with_login].concat(),
+        "",
+    )?;
+    ensure!(
+        printed.contains("keeps its stored login") && !printed.contains("expired-one"),
+        "{printed}"
+    );
+    host.wait_running("b", 1)?;
+    host.shoal(&["service", "rm", "--detach=false", "b"])?;
+    remove_images(host)
+}
+
+#[test]
+fn a_login_serves_only_its_stack_until_it_is_shared() -> Result<()> {
+    let host = Host::with_cluster("stacks")?;
+    let registry = Registry::start_private(&host)?;
+    let (user, password) = Registry::LOGIN;
+    let login = ["login", "-u", user, "--password-stdin", SERVER];
+    succeeds(&host, &login, password)?;
+    let [shop, bank] = ["shop", "bank"].map(|stack| format!("--label=com.docker.stack.namespace={stack}"));
+    let idle = |name, label, more: &[&'static str]| {
+        create(
+            name,
+            &[&[label, "--replicas=0"], more, &[IMAGE, "stamp"]].concat(),
+        )
+    };
+    succeeds(&host, &idle("shop_a", &shop, &["--with-registry-auth"]), "")?;
+    succeeds(&host, &idle("shop_b", &shop, &[]), "")?;
+    fails(&host, &idle("bank_a", &bank, &[]), "", "needs a login")?;
+    succeeds(&host, &[&login[..], &["--share"]].concat(), password)?;
+    succeeds(&host, &idle("bank_a", &bank, &[]), "")?;
+    drop(registry);
+    host.finish()
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod helpers;
 mod hooks;
 mod hostile;
 mod install_script;
+mod kept_data;
 mod leaving;
 mod login;
 mod machine;

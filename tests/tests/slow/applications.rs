@@ -30,8 +30,9 @@ struct Deployment {
 }
 
 impl Deployment {
-    /// Creates the cluster, loads these images into the first host from the laptop, and deploys the example.
-    fn start(example: &'static str, images: &[&str]) -> Result<Self> {
+    /// Creates the cluster, loads these images into the first host from the laptop, and deploys the example. Each edit has a
+    /// file, a text in it and its replacement.
+    fn start(example: &'static str, images: &[&str], edits: &[[&str; 3]]) -> Result<Self> {
         let lan = Lan::new()?;
         let hosts = cluster(&lan, &["one", "two", "three"], &[])?;
         let laptop = lan.client("laptop")?;
@@ -50,6 +51,9 @@ impl Deployment {
             let archive =
                 archive.with_context(|| format!("{image}.tar is missing: run `cargo xtask image --all`"))?;
             deployment.shoal(&["image", "load", "--input", &archive.display().to_string()])?;
+        }
+        for [file, old, new] in edits {
+            deployment.edit(file, old, new)?;
         }
         deployment.deploy()?;
         Ok(deployment)

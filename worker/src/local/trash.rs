@@ -41,15 +41,15 @@ impl LocalService {
         Ok(v1::TrashRestoreResponse {})
     }
 
-    /// Deletes the volumes in the trash that have this name or id. Returns whether there was one.
-    pub(super) async fn purge(&self, reference: &str) -> Result<bool, Status> {
+    /// Deletes the volumes in the trash that have this name or id. Returns their ids.
+    pub(super) async fn purge(&self, reference: &str) -> Result<Vec<String>, Status> {
         let trash = Trash::new(&self.runtime);
         let mut volumes = trash.list(false).await;
         volumes.retain(|volume| volume.is_named(reference));
         for volume in &volumes {
             trash.purge(volume).await.map_err(|error| to_status(&error))?;
         }
-        Ok(!volumes.is_empty())
+        Ok(volumes.into_iter().map(|volume| volume.id).collect())
     }
 
     pub(super) async fn trash_period(&self) -> Duration {

@@ -135,10 +135,12 @@ impl LocalService {
             now: request.now,
         };
         let (deletion, mut outcome) = self.begin_deletion(requested).await;
-        let is_purged = users.is_empty() && request.now && self.purge(&request.name).await?;
+        if users.is_empty() && request.now {
+            outcome.purged = self.purge(&request.name).await?;
+        }
         match self.remove_even_if_kept(&request.name, users, deletion).await {
             Ok(fate) => add_fate(&mut outcome, &request.name, fate),
-            Err(VolumeError::NotFound { .. }) if request.force || is_purged => {}
+            Err(VolumeError::NotFound { .. }) if request.force || !outcome.purged.is_empty() => {}
             Err(error) => return Err(to_status(&error)),
         }
         Ok(v1::VolumeRemoveResponse {

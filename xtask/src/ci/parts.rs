@@ -116,6 +116,7 @@ pub(super) const TARGETS: &[Target] = {
             part("slow-compose", Hosts(Clients, Alone, &["slow::compose_peer::"])),
             seeded_part("slow-compose-live", "SHOAL_COMPOSE_SEED", Hosts(Clients, Alone, &["slow::compose_peer::new_projects"])),
             part("slow-crashes", Hosts(Clients, PerCore, &["slow::crash::"])),
+            seeded_part("slow-deletions", "SHOAL_EXPLORE_SEED", Hosts(Basics, PerCore, &["slow::soak::explore::random::rounds_of_deletions"])),
             seeded_part("slow-explore", "SHOAL_EXPLORE_SEED", Hosts(Basics, PerCore, &["slow::soak::explore::random::"])),
             part("slow-firewalls", Hosts(Clients, PerCore, &["regular::cluster::encrypted::overlay::firewalls::"])),
             part("slow-plugins", Hosts(Clients, PerCore, &["slow::plugin_faults::"])),

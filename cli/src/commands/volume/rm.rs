@@ -2,7 +2,7 @@
 //!
 //! A volume that a container uses is not removed, even if that container is stopped.
 
-use super::{Client, trash, users::StoppedContainers};
+use super::{Client, busy::start_when_idle, trash, users::StoppedContainers};
 use crate::{
     commands::multi::for_each_name,
     complete::{Names, names},
@@ -10,6 +10,7 @@ use crate::{
 };
 use anyhow::{Result, ensure};
 use shoal_api::v1;
+use tonic::Code;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RmArgs {
@@ -62,9 +63,16 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
             force: args.force,
             now: args.now,
         };
-        let removed = holder.local().volume_remove(request).await.map_err(rpc_error)?;
-        if !args.now {
-            trash::report(removed.into_inner().deletion, &[name.to_owned()]);
+        let remove = async || holder.local().volume_remove(request.clone()).await;
+        let removed = match start_when_idle(&connection, &[name.to_owned()], remove).await {
+            Err(status) if args.now && client.node.is_none() && status.code() == Code::NotFound => {
+                let is_purged = trash::purge_elsewhere(&connection, name).await?;
+                return if is_purged { Ok(()) } else { Err(rpc_error(status)) };
+            }
+            result => result.map_err(rpc_error)?.into_inner(),
+        };
+        if removed.deletion.is_some() || !args.now {
+            trash::report(removed.deletion, &[name.to_owned()]);
         }
         Ok(())
     })

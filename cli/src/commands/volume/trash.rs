@@ -14,7 +14,7 @@ use anyhow::Result;
 use shoal_api::v1;
 use shoal_core::{
     data::trash::{self, TrashEntry},
-    model::NodeId,
+    model::{DeletedVolume, NodeId},
 };
 use std::time::Duration;
 
@@ -43,10 +43,50 @@ pub(crate) fn report(deletion: Option<v1::Deletion>, removed: &[String]) {
             several.len()
         )),
     }
+    if !deletion.purged.is_empty() {
+        note_line(&format!(
+            "Deleted from the trash for good: {}",
+            deletion.purged.join(", ")
+        ));
+    }
     let lost = deletion.lost.iter();
     print_warnings(&Vec::from_iter(lost.map(|(name, reason)| {
         format!("the deletion of volume {name} cannot be undone, because {reason}")
     })));
+}
+
+/// Deletes the volumes with this name or id from the trash of any node. Returns whether there was one.
+pub(super) async fn purge_elsewhere(connection: &Connection, reference: &str) -> Result<bool> {
+    if !connection.is_manager().await {
+        return Ok(false);
+    }
+    let listed = connection
+        .volumes()
+        .list_deleted_volumes(v1::ListDeletedVolumesRequest {})
+        .await;
+    let mut is_found = false;
+    for trash in listed.map_err(rpc_error)?.into_inner().nodes {
+        for volume in trash.volumes {
+            let volume = DeletedVolume::try_from(volume)?;
+            if volume.is_named(reference) {
+                // The id cannot name a live volume of that node.
+                let request = v1::VolumeRemoveRequest {
+                    name: volume.id,
+                    force: true,
+                    now: true,
+                };
+                let removed = connection
+                    .clone()
+                    .for_node(&trash.node)?
+                    .local()
+                    .volume_remove(request)
+                    .await;
+                report(removed.map_err(rpc_error)?.into_inner().deletion, &[]);
+                is_found = true;
+            }
+        }
+    }
+    Ok(is_found)
 }
 
 pub(super) async fn list(client: &Client, filter: &FilterArgs, list: &ListArgs) -> Result<()> {

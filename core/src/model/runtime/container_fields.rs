@@ -43,7 +43,7 @@ pub(crate) fn changed_keys(old: &ContainerSpec, new: &ContainerSpec) -> Vec<&'st
         user => ["user"],
         groups => ["group_add"],
         labels => ["container labels"],
-        lifecycle => ["container labels"],
+        lifecycle => [if old.lifecycle.ephemeral == new.lifecycle.ephemeral { "container labels" } else { "ephemeral" }],
         ulimits => ["ulimits"],
         sysctls => ["sysctls"],
         cap_add => ["cap_add"],

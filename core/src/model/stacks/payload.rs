@@ -86,6 +86,8 @@ pub struct KeptSecret {
     pub spec: PayloadSpec,
     /// The volumes and folders whose writers had this version. `*` stands for any text.
     pub data: BTreeSet<String>,
+    /// The identities that this data had. Other data that later takes one of its names does not depend on the version.
+    pub identities: BTreeSet<crate::model::DataId>,
     /// Since when only a volume in a node's trash can need the version.
     pub idle_since: Option<WallTime>,
 }

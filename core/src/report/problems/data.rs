@@ -2,8 +2,11 @@
 
 use super::{Problem, Subject, sharing};
 use crate::{
-    data::volumes::{self, backups, identity},
-    model::{BackupStatus, DataName, Node, NodeState, calendar::format_utc},
+    data::volumes::{self, Presence, backups, identity},
+    model::{
+        BackupStatus, DataName, MAX_HOST_PATHS, MAX_NODE_VOLUMES, MAX_UNLISTED_VOLUMES, Node, NodeState,
+        TaskState, calendar::format_utc,
+    },
     request::{limits::MAX_VOLUME_RECORDS, second_writers},
     store::StoreView,
 };
@@ -38,6 +41,7 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
             Subject::Volume(name.clone()).has("data-missing", format!("node {} cannot find it", node.name()), step)
         }));
         problems.extend(second_copies(view, node));
+        problems.extend(reached_limit(view, node));
         problems.extend(sharing::of_writers(view, node));
         let records = node.description.iter().flat_map(|it| &it.data);
         problems
@@ -137,4 +141,50 @@ fn backup_fault(status: &BackupStatus) -> Option<(&'static str, String)> {
         }
     };
     Some(("backup-failed", format!("{step} failed: {error}")))
+}
+
+/// Reports a node that cannot describe all the data that matters, which then gets no backups and may not tie its tasks.
+fn reached_limit(view: &StoreView, node: &Node) -> Option<Problem> {
+    let description = node.description.as_ref()?;
+    let folders = description
+        .data
+        .keys()
+        .filter(|name| DataName::parse(name).is_folder());
+    let unreported = || {
+        let tasks = view
+            .tasks_on_node(&node.id)
+            .filter(|task| task.status.state == TaskState::Running);
+        let mounted = tasks.flat_map(|task| {
+            let revision = view.revision(&task.revision_key());
+            revision
+                .map(|revision| {
+                    volumes::names(view, (&task.service, &task.slot), Some(&node.id), &revision.task)
+                })
+                .unwrap_or_default()
+        });
+        let backed_up = view
+            .cluster_volumes()
+            .filter(|volume| volume.replica_on(&node.id).is_some());
+        let mut names = mounted.chain(backed_up.map(|volume| volume.name.clone()));
+        names.find(|name| DataName::parse(name).presence(view, node) == Presence::Unlisted)
+    };
+    let cause = if folders.count().max(description.host_paths.len()) >= MAX_HOST_PATHS {
+        format!("it reports only {MAX_HOST_PATHS} host paths, so further data folders are not backed up")
+    } else if description.unlisted_volumes.len() >= MAX_UNLISTED_VOLUMES
+        || description.remote_volumes.len() >= MAX_NODE_VOLUMES
+    {
+        "it has more volumes than it can report, so a task may not find one of them".to_owned()
+    } else if description.volumes.len() >= MAX_NODE_VOLUMES {
+        format!(
+            "it reports only {MAX_NODE_VOLUMES} volumes in full, so {} is not backed up",
+            unreported()?
+        )
+    } else {
+        return None;
+    };
+    let step = format!(
+        "remove unused volumes with `shoal volume --node {} prune --all`, or move data to another node",
+        node.name()
+    );
+    Some(Subject::Node(node.name().to_owned()).has("volume-limit", cause, step))
 }

@@ -75,21 +75,22 @@ pub(in crate::request) fn check_operator(
             rights.has_stack(crate::store::user_scope::stack_name(view, service.stack.as_ref()))
         }),
         None => {
-            let mut claims = view
+            let claims = view
                 .services()
                 .flat_map(|service| VolumeClaim::of_service(view, service));
+            let claims = Vec::from_iter(claims.filter(|claim| overlap(&claim.pattern, name)));
             let owner = view.cluster_volume(name).and_then(|record| record.owner.as_ref());
-            owner.map_or_else(
-                || !DataName::Volume(name).exists(view),
-                |owner| rights.has_stack(owner),
-            ) && claims.all(|claim| rights.has_stack(&claim.stack) || !overlap(&claim.pattern, name))
+            // Owners are recorded only while the cluster has operators.
+            let is_free = || !claims.is_empty() || !DataName::Volume(name).exists(view);
+            owner.map_or_else(is_free, |owner| rights.has_stack(owner))
+                && claims.iter().all(|claim| rights.has_stack(&claim.stack))
         }
     };
     if is_own {
         return Ok(());
     }
     Err(forbidden(format!(
-        "the name {name} is in use outside your stacks; ask an administrator"
+        "the name {name} is taken by a volume that is not only your stacks'; deploy your stack first, or ask an administrator"
     )))
 }
 

@@ -6,7 +6,7 @@
 use super::{DataReview, Survey};
 use crate::{
     data::volumes::{anonymous, databases, replicas},
-    model::{ContainerSpec, NodeId, Service, Slot, TaskState, VolumeSlot},
+    model::{ContainerSpec, NodeId, Service, Slot, TaskState, VolumeSlot, container_id},
     plan::orchestrator::sharing,
     review::{Finding, FindingCode},
     store::StoreView,
@@ -25,7 +25,13 @@ pub(super) fn containers(review: &DataReview<'_>) -> BTreeMap<NodeId, BTreeSet<S
 /// Returns the containers whose image's `VOLUME` paths matter.
 pub(super) fn images<'a>(review: &'a DataReview<'_>) -> impl Iterator<Item = &'a ContainerSpec> {
     let matters = |service: &&&Service| {
-        let Some(old) = review.before.service(&service.id) else {
+        let old = review.before.service(&service.id);
+        if !service.spec.task.container.lifecycle.ephemeral.is_empty()
+            && old.is_none_or(|old| old.revision != service.revision)
+        {
+            return true;
+        }
+        let Some(old) = old else {
             return can_tie(review.after, service);
         };
         let is_written = !anonymous::of_service(review.before, old).is_empty();
@@ -53,8 +59,12 @@ pub(super) fn findings(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding>
     for service in &review.services {
         match review.before.service(&service.id) {
             Some(old) => findings.extend(of_update(review, old, service, survey)),
-            None => findings.extend(tie(review.after, service, paths(service, survey))),
+            None => {
+                findings.extend(tie(review.after, service, paths(service, survey)));
+                findings.extend(of_predecessor(review.before, service));
+            }
         }
+        findings.extend(unknown_ephemeral(service, survey));
     }
     findings
 }
@@ -104,6 +114,52 @@ fn tie(view: &StoreView, service: &Service, paths: BTreeSet<&str>) -> Option<Fin
     can_tie(view, service).then(|| FindingCode::TiedToNode.about(name, message))
 }
 
+/// Finds an ephemeral path at which the service has no anonymous volume, as after a typing error.
+fn unknown_ephemeral(service: &Service, survey: &Survey) -> Option<Finding> {
+    let container = &service.spec.task.container;
+    let declared = survey.images.get(&container.image)?;
+    let targets = container
+        .mounts
+        .iter()
+        .filter(|mount| anonymous::is_replica_mount(&mount.source))
+        .map(|mount| &mount.target);
+    let known = BTreeSet::from_iter(targets.chain(declared).map(|path| trim(path)));
+    let path = container
+        .lifecycle
+        .ephemeral
+        .iter()
+        .find(|path| !known.contains(trim(path)))?;
+    let name = &service.spec.name;
+    let others = if known.is_empty() {
+        "none".to_owned()
+    } else {
+        Vec::from_iter(known).join(", ")
+    };
+    Some(FindingCode::Remark.about(
+        name,
+        format!("x-shoal.ephemeral of {name} has no effect on {path}; its anonymous volumes are: {others}"),
+    ))
+}
+
+/// Describes the anonymous volume that a laptop has kept from an earlier service of this name.
+fn of_predecessor(view: &StoreView, service: &Service) -> Option<Finding> {
+    let name = &service.spec.name;
+    let mut records = view
+        .nodes()
+        .filter_map(|node| node.description.as_ref())
+        .flat_map(|description| &description.data);
+    let (volume, owner) = records.find_map(|(volume, record)| {
+        let owner = record.owner.as_ref().filter(|owner| owner.is_outlasted)?;
+        (VolumeSlot::of_volume(volume)?.service == name).then_some((volume, owner))
+    })?;
+    let message = format!(
+        "{name} starts with a new anonymous volume, as after `down` under Compose. The previous one stays in `shoal volume ls`, under \
+         a name that begins with {:.12}; to use it again, remove it and run `shoal volume undelete {volume}`",
+        container_id(&owner.service)
+    );
+    Some(FindingCode::DataUnused.about(volume, message))
+}
+
 fn of_update(review: &DataReview<'_>, old: &Service, service: &Service, survey: &Survey) -> Vec<Finding> {
     let [before, after] = [old, service].map(|service| &service.spec.task.container);
     let name = &service.spec.name;
@@ -118,13 +174,18 @@ fn of_update(review: &DataReview<'_>, old: &Service, service: &Service, survey: 
         let is_at = |path: &str| replica.volume(path) == *volume;
         if after.lifecycle.ephemeral.iter().any(|path| is_at(path)) {
             let message = format!(
-                "{name} no longer uses its anonymous volume {volume}, which stays until the service is removed"
+                "{name} no longer uses its anonymous volume {volume} and starts without its files, which stay until the service is removed"
             );
-            findings.push(FindingCode::DataUnused.about(volume, message));
+            findings.push(FindingCode::StartsEmpty.about(volume, message));
         } else if let Some(path) = anonymous::replaced_paths(after).find(|path| is_at(path)) {
+            let home = old
+                .volume_nodes
+                .get(&replica.number)
+                .and_then(|found| review.before.node(&found.node));
+            let host = home.map_or("NODE", |node| node.name());
             let message = format!(
                 "{name} gets another mount at {path}, and leaves the files of its anonymous volume behind; to take them along, \
-                 first stop it and run `shoal volume export {volume} | shoal volume import NAME`"
+                 first stop it and run `shoal volume export {volume} | shoal volume --node {host} import NAME`"
             );
             findings.extend(
                 (!has_arrived(review.before, after, path))

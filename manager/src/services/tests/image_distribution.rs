@@ -50,13 +50,18 @@ pub(super) async fn report(session: &Session, task: &v1::TaskAssignment, state: 
     assert!(session.send(Up::Reports(reports)).await);
 }
 
-async fn store_login(images: &mut ImagesClient<Channel>, credential: &str) -> Result<(), v1::ErrorDetails> {
+async fn store_login(
+    images: &mut ImagesClient<Channel>,
+    service: &str,
+    credential: &str,
+) -> Result<(), v1::ErrorDetails> {
     let login = v1::RegistryLogin {
         registry: "private.example".to_owned(),
         credential: credential.as_bytes().to_vec(),
     };
     let request = v1::KeepLoginRequest {
         login: Some(login),
+        services: vec![service.to_owned()],
         ..v1::KeepLoginRequest::default()
     };
     let result = images.keep_login(request).await;
@@ -78,16 +83,16 @@ async fn stored_login_is_given_to_pulling_node() {
         ..v1::CreateServiceRequest::default()
     };
     let private = "private.example/app:1";
-    for (credential, expect) in [(None, false), (Some("old"), false), (Some("right"), true)] {
-        if let Some(credential) = credential {
-            store_login(&mut images, credential).await.unwrap();
+    for (owner, expect) in [(None, false), (Some("other"), false), (Some("web"), true)] {
+        if let Some(owner) = owner {
+            store_login(&mut images, owner, "right").await.unwrap();
         }
         let created = control.create_service(create("web", private)).await;
-        assert_eq!(created.is_ok(), expect, "{credential:?}");
+        assert_eq!(created.is_ok(), expect, "{owner:?}");
     }
-    let error = store_login(&mut node, "mine").await.unwrap_err();
+    let error = store_login(&mut node, "web", "mine").await.unwrap_err();
     assert_eq!(error.code(), ErrorCode::Forbidden, "a node cannot store a login");
-    let error = store_login(&mut images, "").await.unwrap_err();
+    let error = store_login(&mut images, "new", "").await.unwrap_err();
     assert_eq!(error.code(), ErrorCode::Invalid);
 
     one.task().await;

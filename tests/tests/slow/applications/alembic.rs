@@ -12,7 +12,7 @@ const SITE: &str = "http://guests.test:8080/";
 
 #[test]
 fn rows_survive_failed_releases_a_rollback_and_a_power_cut() -> Result<()> {
-    let mut app = Deployment::start("alembic", &["python", "postgres"])?;
+    let mut app = Deployment::start("alembic", &["python", "postgres"], &[])?;
     wait_page(&app, 1, "0001", &[])?;
     for name in ["Ada", "Grace", "Ada"] {
         add_guest(&app, name)?;

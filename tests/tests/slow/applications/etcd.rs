@@ -10,7 +10,7 @@ const MEMBERS: [&str; 3] = ["etcd1", "etcd2", "etcd3"];
 
 #[test]
 fn keys_survive_an_update_and_a_power_cut() -> Result<()> {
-    let mut etcd = Deployment::start("etcd", &["etcd"])?;
+    let mut etcd = Deployment::start("etcd", &["etcd"], &[])?;
     let mut nodes = BTreeSet::new();
     for member in MEMBERS {
         nodes.extend(etcd.running(member, "Node")?);

@@ -5,7 +5,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use shoal_tests::{text, until};
 
-const SITE: &str = "http://blog.localhost";
+const SITE: &str = "http://blog.test";
+
+/// The example's own name would answer only on the servers themselves.
+const PUBLIC_NAME: [[&str; 3]; 3] = [
+    ["compose.yaml", "[blog.localhost:80]", "['blog.test:80,tls=off']"],
+    ["compose.yaml", "blog.localhost", "blog.test"],
+    ["conf/wordpress/config-default.php", "blog.localhost", "blog.test"],
+];
 
 /// The options of curl that keep a session.
 const COOKIES: &str = "--cookie /srv/cookies --cookie-jar /srv/cookies";
@@ -24,7 +31,7 @@ struct Content {
 
 #[test]
 fn posts_and_uploads_survive_an_update_and_a_power_cut() -> Result<()> {
-    let mut blog = Deployment::start("wordpress", &["wordpress", "mariadb"])?;
+    let mut blog = Deployment::start("wordpress", &["wordpress", "mariadb"], &PUBLIC_NAME)?;
     install(&blog)?;
     let content = Content {
         post: text(

@@ -5,6 +5,7 @@
 
 mod causes;
 mod checks;
+mod deletions;
 mod disruption;
 mod model;
 mod operator;
@@ -117,6 +118,27 @@ impl Round {
         report(&operator.finish().context("the final checks")?);
         wait_for_agreement(&testbed.hosts[..self.managers])
     }
+}
+
+/// Runs a round of the operator that `cargo xtask explore --KIND` starts, and saves the evidence of a failure.
+fn run_on_testbed(kind: &str, seed: u64, round: impl FnOnce(&Testbed) -> Result<()>) -> Result<()> {
+    let testbed = Testbed::start(1, false).with_context(|| format!("seed {seed}: no cluster"))?;
+    if let Err(error) = round(&testbed) {
+        testbed.record_state();
+        let dir = save_artifacts(
+            &format!("explore/{kind}-{seed}"),
+            &testbed.hosts,
+            &testbed.transcript(),
+        )?;
+        return Err(error.context(format!(
+            "seed {seed} failed; the commands and the daemons' logs are in {}. To repeat it:\n\
+             cargo xtask explore --{kind} --seed {seed} --minutes 0\n",
+            dir.display()
+        )));
+    }
+    testbed
+        .finish()
+        .with_context(|| format!("seed {seed}: no clean shutdown"))
 }
 
 fn pick<T: Copy>(dice: &mut Dice, choices: &[T]) -> T {

@@ -158,8 +158,8 @@ fn a_cut_stream_or_a_full_disk_fails_both_sides() -> Result<()> {
         (&[], "expected 0 directories"),
     ] {
         let mut transfer = Transfer::start(&[&from], targets)?;
-        fails(transfer.sender.expect("Ready"), message)?;
         fails(transfer.receiver.expect("Done"), message)?;
+        fails(transfer.sender.expect("Ready"), message)?;
         assert!(!to.exists());
     }
     Ok(())

@@ -41,14 +41,14 @@ fn headers_are_replaced_and_removed() -> Result<()> {
 
 #[test]
 fn limits_apply_to_the_client_that_a_load_balancer_names() -> Result<()> {
-    let mut rig = Rig::new(&["localhost:PORT,allow=192.0.2.0/24,rate_limit=1/1h"])?;
+    let mut rig = Rig::new(&["shop.test:PORT,tls=off,allow=192.0.2.0/24,rate_limit=1/1h"])?;
     let from = |rig: &Rig, client: &str, path: &str| {
         read_message(&mut rig.send(&format!(
-            "PROXY TCP4 {client} 127.0.0.1 1 80\nGET {path} HTTP/1.1\nHost: localhost\n\n"
+            "PROXY TCP4 {client} 127.0.0.1 1 80\nGET {path} HTTP/1.1\nHost: shop.test\n\n"
         ))?)
     };
     assert_has(
-        &rig.get("localhost/", "X-Forwarded-For: 192.0.2.1\n")?,
+        &rig.get("shop.test/", "X-Forwarded-For: 192.0.2.1\n")?,
         &["1.1 403"],
     );
     assert_has(&from(&rig, "192.0.2.1", "/")?, &["1.1 400"]);
@@ -65,12 +65,12 @@ fn limits_apply_to_the_client_that_a_load_balancer_names() -> Result<()> {
         assert_has(&from(&rig, client, path)?, &[part]);
     }
     let mut binary = rig.send("")?;
-    binary.write_all(b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x14\xc0\0\x02\x03\x7f\0\0\x01\0\x01\0\x50\x20\0\x05\x01\0\0\0\0GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+    binary.write_all(b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x14\xc0\0\x02\x03\x7f\0\0\x01\0\x01\0\x50\x20\0\x05\x01\0\0\0\0GET / HTTP/1.1\r\nHost: shop.test\r\n\r\n")?;
     assert_has(
         &read_message(&mut binary)?,
         &["X-Forwarded-For: 192.0.2.3\n", "Proto: https"],
     );
-    assert!(rig.get("localhost/", "").is_err());
+    assert!(rig.get("shop.test/", "").is_err());
     Ok(())
 }
 

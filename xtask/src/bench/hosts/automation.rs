@@ -28,7 +28,7 @@ fn scaling(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let manager = &cluster.hosts[0];
     let net = &cluster.lan.net;
     manager.shoal(&["network", "create", "--driver", "overlay", "front"])?;
-    let flags = "--network front --route web.localhost:80 --autoscale-min 0 --autoscale-max 3 --autoscale-requests 2 --autoscale-down-after 1s";
+    let flags = "--network front --route web.test:80,tls=off --autoscale-min 0 --autoscale-max 3 --autoscale-requests 2 --autoscale-down-after 1s";
     let server = "mkdir -p /www/cgi-bin; cd /www; echo >index.html; printf '#!/bin/sh\\nsleep 60' >cgi-bin/slow; chmod +x cgi-bin/slow; exec httpd -f";
     manager.create("web", &Vec::from_iter(flags.split(' ')), &["sh", "-c", server])?;
     let mut wakes = Vec::new();
@@ -39,13 +39,13 @@ fn scaling(cluster: &Cluster, report: &mut Report) -> Result<()> {
             Ok(())
         })?;
         let start = Instant::now();
-        request(net, 12, "web.localhost")?;
+        request(net, 12, "web.test")?;
         wakes.push(start.elapsed().as_secs_f64() * 1000.0);
         let start = Instant::now();
         let mut open = Vec::new();
         for _ in 0..6 {
             let mut stream = net.connect("198.51.100.12:80")?;
-            stream.write_all(b"GET /cgi-bin/slow HTTP/1.1\r\nHost: web.localhost\r\n\r\n")?;
+            stream.write_all(b"GET /cgi-bin/slow HTTP/1.1\r\nHost: web.test\r\n\r\n")?;
             open.push(stream);
         }
         manager.wait_running("web", 3)?;

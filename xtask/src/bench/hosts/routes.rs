@@ -21,14 +21,14 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     manager.create_web("web", &["--network", "front"])?;
     let mut samples = Vec::new();
     for round in 0..=ROUNDS {
-        let host = format!("site{round}.localhost");
+        let host = format!("site{round}.test");
         let start = Instant::now();
         manager.shoal(&[
             "service",
             "update",
             "--detach",
             "--route-add",
-            &format!("{host}:80"),
+            &format!("{host}:80,tls=off"),
             "web",
         ])?;
         for number in 11..=13 {
@@ -56,7 +56,7 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
 fn measure_failover(mut cluster: Cluster, report: &mut Report) -> Result<()> {
     cluster.hosts[0].create_web(
         "web",
-        &["--network=front", "--mode=global", "--route=localhost:80"],
+        &["--network=front", "--mode=global", "--route=site.test:80,tls=off"],
     )?;
     for (name, is_leader) in [
         ("A floating address answers after its node loses power", false),
@@ -97,7 +97,7 @@ fn fail_over(lan: &Lan, hosts: &mut [Host], is_leader: bool) -> Result<f64> {
     set_others("pause")?;
     hosts[0].shoal(&["address", "create", FLOATING])?;
     set_others("active")?;
-    let answers = || curl(&lan.net, FLOATING, "-f --connect-timeout 0.1 http://localhost/");
+    let answers = || curl(&lan.net, FLOATING, "-f --connect-timeout 0.1 http://site.test/");
     until_precise("the address", WAIT_TIMEOUT, answers)?;
     let start = Instant::now();
     hosts[holder].power_off()?;

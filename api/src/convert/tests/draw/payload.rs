@@ -68,6 +68,10 @@ impl ValueGen {
                 spec: d.payload_spec(),
                 data: d.list(Self::text).into_iter().collect(),
                 idle_since: d.maybe(Self::wall),
+                identities: d
+                    .list(|d| shoal_core::model::DataId::mint(&mut d.ids))
+                    .into_iter()
+                    .collect(),
             }),
         }
     }

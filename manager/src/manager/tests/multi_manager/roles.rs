@@ -231,6 +231,7 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         "ImageBuild" => {
             json!({"options": {"stack": "shop", "references": [shoal_core::model::built_image(stack, "web")]}})
         }
+        "UndeleteVolumes" => json!({"references": [name]}),
         "ListBackups" => json!({"volume": name}),
         "ProjectVolumeInspect" => json!({"name": name}),
         "ImageImport" => json!({"options": {"reference": files}}),
@@ -245,7 +246,7 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         "Events" => json!({"since": 0, "until": crate::driver::wall_now().0}),
         "ListServices" | "ListStacks" | "ListNetworks" | "ListTasks" | "ListNodes" | "ListRoutes"
         | "AwaitOperation" | "ListQuotas" | "ListProblems" | "ListVerdicts" | "ListVolumes" | "Version"
-        | "WhoAmI" | "CreateLoginCode" | "Logout" | "Tunnel" => {
+        | "ListDeletedVolumes" | "WhoAmI" | "CreateLoginCode" | "Logout" | "Tunnel" => {
             json!({})
         }
         other => panic!("add a request for {other}"),

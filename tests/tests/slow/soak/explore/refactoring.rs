@@ -9,7 +9,7 @@ mod layout;
 
 use super::{
     checks::RECOVERY_TIMEOUT,
-    pick, report, save_artifacts,
+    pick, report, run_on_testbed,
     steps::Role,
     testbed::{NODES, Outcome, PROJECT, RunningCommand, Testbed},
 };
@@ -62,23 +62,7 @@ fn a_refactored_project_keeps_its_data_or_reports_the_loss() -> Result<()> {
 }
 
 pub(super) fn run_seed(seed: u64) -> Result<()> {
-    let testbed = Testbed::start(1, false).with_context(|| format!("seed {seed}: no cluster"))?;
-    if let Err(error) = run_round(&testbed, seed) {
-        testbed.record_state();
-        let dir = save_artifacts(
-            &format!("explore/refactoring-{seed}"),
-            &testbed.hosts,
-            &testbed.transcript(),
-        )?;
-        return Err(error.context(format!(
-            "seed {seed} failed; the commands and the daemons' logs are in {}. To repeat it:\n\
-             cargo xtask explore --refactoring --seed {seed} --minutes 0\n",
-            dir.display()
-        )));
-    }
-    testbed
-        .finish()
-        .with_context(|| format!("seed {seed}: no clean shutdown"))
+    run_on_testbed("refactoring", seed, |testbed| run_round(testbed, seed))
 }
 
 fn run_round(testbed: &Testbed, seed: u64) -> Result<()> {

@@ -217,7 +217,7 @@ impl Testbed {
 
     fn spawn(&self, role: Role, line: &str) -> Result<RunningCommand> {
         let context = if role == Role::Admin { "admin" } else { "operator" };
-        let flag = if line.starts_with("up ") {
+        let flag = if line.starts_with("up ") || line.starts_with("down ") {
             "--to"
         } else {
             "--context"

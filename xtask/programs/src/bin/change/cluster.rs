@@ -102,6 +102,7 @@ fn ended(number: u32) -> TaskAssignment {
         started: None,
         reason: None,
         oom_kills: 0,
+        has_anonymous_volumes: false,
     };
     TaskAssignment {
         awaits_report: false,
@@ -138,6 +139,7 @@ fn ended(number: u32) -> TaskAssignment {
         hold: Duration::ZERO,
         payloads: Vec::new(),
         service_lifecycle: Default::default(),
+        keeps_anonymous_volumes: false,
     }
 }
 
