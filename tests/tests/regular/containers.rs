@@ -293,7 +293,7 @@ fn container_has_dns_name_port_and_volume() -> Result<()> {
         volume.kind == "volume" && volume.name.starts_with(id.trim()),
         "{volume:?}"
     );
-    // The anonymous volume survives a restart and is removed with the container.
+    // The anonymous volume survives a restart and is removed with `rm -v`.
     host.shoal(&["restart", "-t", "0", "web"])?;
     ensure!(until("its page again", WAIT_TIMEOUT, || get("http://web/"))? == page);
     let taken = [
@@ -308,7 +308,7 @@ fn container_has_dns_name_port_and_volume() -> Result<()> {
     ];
     let printed = host.shoal_fails(125, &taken)?;
     ensure!(printed.contains("8080"), "{printed}");
-    host.shoal(&["rm", "-f", "web"])?;
+    host.shoal(&["rm", "-fv", "web"])?;
     until("its volume to be removed", WAIT_TIMEOUT, || {
         let left = host.shoal(&["volume", "ls", "-q"])?;
         ensure!(left.is_empty(), "{left}");

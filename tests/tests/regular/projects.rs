@@ -78,6 +78,7 @@ fn expect(host: &Host, script: &str, parts: &[&str]) -> Result<()> {
 fn a_local_project_follows_the_conventions_of_compose() -> Result<()> {
     let host = Host::with_busybox("laptop")?;
     write_project(&host)?;
+    host.shoal(&["volume", "create", "kept"])?;
     expect(
         &host,
         "SHOAL_HOST=tcp://127.0.0.1:1 shoal up -d",
@@ -148,6 +149,7 @@ fn a_target_has_its_own_files_and_keeps_its_routes() -> Result<()> {
     let hosts = cluster(&lan, &["one"], &[])?;
     let laptop = lan.client("laptop")?;
     write_project(&laptop)?;
+    hosts[0].shoal(&["volume", "create", "kept"])?;
     laptop.write_file("/srv/context", hosts[0].shoal(&["cluster", "client-cert"])?)?;
     expect(
         &laptop,

@@ -13,8 +13,9 @@ use std::{env, fs, path::Path, process::Command};
 
 const RUNS: usize = 20;
 const BUILDS: usize = 5;
+const REMOVALS: usize = 10;
 
-/// Number of files in the unchanged build context.
+/// Number of files in the unchanged build context, and in the large volume.
 const FILES: usize = 10_000;
 
 /// Number of no-op steps, which measure the overhead per step.
@@ -36,6 +37,8 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         images: ["shoal-example/web:1".to_owned(), theirs],
     };
     pair.runs(report)?;
+    pair.removals(report, "`docker volume rm` with one file, relative to Docker", 1)?;
+    pair.removals(report, "`docker volume rm` with 10,000 files, relative to Docker", FILES)?;
     let steps = "RUN true\n".repeat(STEPS);
     pair.builds(report, "Build of 20 empty steps, relative to Docker", &steps)?;
     pair.builds(
@@ -77,6 +80,24 @@ impl Pair<'_> {
             }
         }
         let name = "`docker run --rm IMAGE true`, relative to Docker";
+        self.compare(report, name, (ours, ratios))
+    }
+
+    fn removals(&self, report: &mut Report, name: &str, files: usize) -> Result<()> {
+        let mut ours = Vec::new();
+        let mut ratios = Vec::new();
+        let script = format!("i=0; while [ $i -lt {files} ]; do echo $i >/data/$i; i=$((i + 1)); done");
+        let fill = |image| ["run", "--rm", "-v", "doomed:/data", image, "sh", "-c", &script];
+        let remove = ["volume", "rm", "doomed"];
+        for _ in 0..REMOVALS {
+            timed(&mut self.docker(&fill(&self.images[0])))?;
+            let time = timed(&mut self.docker(&remove))?;
+            ours.push(time);
+            if let Some(peer) = self.peer {
+                peer.time(&fill(&self.images[1]))?;
+                ratios.push(time / peer.time(&remove)?);
+            }
+        }
         self.compare(report, name, (ours, ratios))
     }
 

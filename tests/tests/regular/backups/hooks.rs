@@ -100,15 +100,15 @@ fn open_gate_and_expect_dump(host: &Host) -> Result<()> {
 
 #[test]
 fn a_backup_fails_if_a_service_starts_after_its_hooks_were_skipped() -> Result<()> {
-    start_service_during_backup("pause", false)
+    start_service_during_backup("pause")
 }
 
 #[test]
-fn a_live_backup_that_has_skipped_hooks_says_that_it_is_in_the_store() -> Result<()> {
-    start_service_during_backup("live", true)
+fn a_live_backup_that_has_skipped_hooks_is_not_saved() -> Result<()> {
+    start_service_during_backup("live")
 }
 
-fn start_service_during_backup(consistency: &str, is_stored: bool) -> Result<()> {
+fn start_service_during_backup(consistency: &str) -> Result<()> {
     let hosts = vec![Host::with_busybox("late")?];
     let host = &hosts[0];
     folder_store(&hosts)?;
@@ -127,8 +127,7 @@ fn start_service_during_backup(consistency: &str, is_stored: bool) -> Result<()>
         !output.status.success() && error.contains("started during the backup"),
         "{error}"
     );
-    ensure!(error.contains("already in the store") == is_stored, "{error}");
-    ensure!(host.backups("app_data")?.len() == usize::from(is_stored));
+    ensure!(host.backups("app_data")?.is_empty());
 
     host.shoal(&["volume", "backup", "app_data"])?;
     host.wait_content("app_late.1", "/prepared", "")?;

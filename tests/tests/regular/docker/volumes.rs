@@ -54,7 +54,7 @@ fn volumes_exist_from_creation(host: &Host) -> Result<()> {
     run(host, create)?;
     run(host, "rm -v new")?;
     run(host, create)?;
-    host.shoal(&["rm", "new"])?;
+    host.shoal(&["rm", "-v", "new"])?;
     let invalid = "create --name new --mount dst=/v,volume-opt=colour=red declares true";
     docker_fails(host, &invalid.split(' ').collect::<Vec<_>>(), "colour")?;
     call(host, "404", "GET /containers/new/json", &Value::Null)?;
