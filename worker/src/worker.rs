@@ -467,6 +467,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         remote_volumes: on_disk.remote,
         data: on_disk.data,
         released_data: on_disk.released,
+        evicted_volumes: on_disk.evicted,
         conditions: [].into(),
         filling_service: None,
         user_namespaces: Some(shoal_core::model::UserNamespaceSupport {

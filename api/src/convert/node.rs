@@ -63,6 +63,7 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
     user_namespaces,
     unlisted_volumes,
     remote_volumes,
+    evicted_volumes,
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,

@@ -129,6 +129,8 @@ pub enum EventAction {
     RestoreFailed,
     Move,
     MoveFailed,
+    /// A node deleted a volume in its trash before its time.
+    Evict,
     /// An ACME server issued a certificate.
     Issue,
     OrderFailed,
@@ -142,7 +144,7 @@ pub enum EventAction {
 }
 
 impl EventAction {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Create,
         Self::Update,
         Self::Remove,
@@ -162,6 +164,7 @@ impl EventAction {
         Self::RestoreFailed,
         Self::Move,
         Self::MoveFailed,
+        Self::Evict,
         Self::Issue,
         Self::OrderFailed,
         Self::RunStart,
@@ -195,6 +198,7 @@ impl EventAction {
             Self::RestoreFailed => "restore_failed",
             Self::Move => "move",
             Self::MoveFailed => "move_failed",
+            Self::Evict => "evict",
             Self::Issue => "issue",
             Self::OrderFailed => "order_failed",
             Self::RunStart => "run_start",

@@ -61,6 +61,7 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
                 description.problems.iter_mut().for_each(reduce_part);
                 description.unlisted_volumes.clear();
                 description.remote_volumes.clear();
+                description.evicted_volumes.clear();
                 for record in description.data.values_mut() {
                     record.owner = None;
                     record.database = None;

@@ -9,7 +9,10 @@ use shoal_core::{
     model::*,
     plan::planner::PlannerInput,
     request::{OperationRequest, Request, Response, UserChange, VolumeChange, rejection::RejectionCode},
-    review::{Finding, FindingCode},
+    review::{
+        Finding, FindingCode,
+        data::{DataReview, NodeSurvey, Survey},
+    },
 };
 use std::collections::BTreeSet;
 
@@ -193,6 +196,35 @@ fn a_cache_waits_for_its_dump_until_that_is_ephemeral() {
     };
     findings(&mut world, &update);
     assert!(matches!(&nodes_of(&world, "cache")[..], [Some(node)] if *node != home));
+}
+
+#[test]
+fn before_an_upgrade_is_finalised_a_replaced_anonymous_volume_is_a_loss() {
+    for (version, expected) in [(19, true), (20, false)] {
+        let mut world = World::of_version(1, &AddressPools::default(), version);
+        add_node(&mut world, "n1");
+        let mut spec = service("db", 1, MountSource::volume(None, false));
+        findings(&mut world, &deploy("shop", spec.clone(), &[]));
+        let before = world.view().clone();
+        spec.task.force_update += 1;
+        world.request(&deploy("shop", spec, &[])).unwrap();
+        let after = world.view();
+        let review = DataReview::of_stack(&before, after, &after.stack_by_name("shop").unwrap().id).unwrap();
+        let mut survey = Survey::default();
+        for (node, containers) in review.queries().containers {
+            let written = containers.into_iter().map(|id| (id, "/data/orders".to_owned()));
+            let answer = NodeSurvey {
+                anonymous_files: written.collect(),
+                ..NodeSurvey::default()
+            };
+            survey.nodes.insert(node, answer);
+        }
+        let found = review.findings(&survey);
+        let is_lost = found
+            .iter()
+            .any(|finding| finding.code == FindingCode::DataDiscarded);
+        assert_eq!(is_lost, expected, "{version}: {found:?}");
+    }
 }
 
 #[test]

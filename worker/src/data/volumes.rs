@@ -41,6 +41,7 @@ pub(crate) struct DiskReport {
     pub(crate) remote: BTreeSet<String>,
     pub(crate) data: BTreeMap<String, DataRecord>,
     pub(crate) released: BTreeSet<DataId>,
+    pub(crate) evicted: BTreeMap<String, String>,
 }
 
 /// Returns the node's data, including missing data. If there are too many volumes to report in full, those that the cluster
@@ -98,6 +99,7 @@ pub(crate) async fn on_disk(
         remote: remote.into_iter().take(MAX_NODE_VOLUMES).collect(),
         data: folders.into_iter().take(MAX_HOST_PATHS).chain(recorded).collect(),
         released,
+        evicted: Trash::new(runtime).recent_evictions().await.into_iter().collect(),
     })
 }
 
@@ -130,6 +132,7 @@ impl DiskReport {
             remote: replace(&mut description.remote_volumes, self.remote),
             data: replace(&mut description.data, self.data),
             released: replace(&mut description.released_data, self.released),
+            evicted: replace(&mut description.evicted_volumes, self.evicted),
         }
     }
 }

@@ -38,7 +38,11 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     };
     pair.runs(report)?;
     pair.removals(report, "`docker volume rm` with one file, relative to Docker", 1)?;
-    pair.removals(report, "`docker volume rm` with 10,000 files, relative to Docker", FILES)?;
+    pair.removals(
+        report,
+        "`docker volume rm` with 10,000 files, relative to Docker",
+        FILES,
+    )?;
     let steps = "RUN true\n".repeat(STEPS);
     pair.builds(report, "Build of 20 empty steps, relative to Docker", &steps)?;
     pair.builds(

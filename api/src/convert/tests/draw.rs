@@ -249,6 +249,7 @@ impl ValueGen {
                 data: d.map(Self::data_record),
                 unlisted_volumes: d.list(Self::number).into_iter().collect(),
                 remote_volumes: d.list(Self::text).into_iter().collect(),
+                evicted_volumes: d.list(|d| (d.text(), d.text())).into_iter().collect(),
                 released_data: d.list(|d| DataId::mint(&mut d.ids)).into_iter().collect(),
                 conditions: d.conditions(),
                 volume_drivers: d.list(Self::text).into_iter().collect(),

@@ -125,9 +125,12 @@ pub(crate) fn is_within_limits(reported: &NodeDescription) -> bool {
         && reported.released_data.len() <= MAX_RELEASED_DATA
         && reported.unlisted_volumes.len() <= MAX_UNLISTED_VOLUMES
         && reported.remote_volumes.len() <= MAX_NODE_VOLUMES
+        && reported.evicted_volumes.len() <= MAX_NODE_VOLUMES
         && reported
-            .remote_volumes
+            .evicted_volumes
             .iter()
+            .flat_map(|(id, name)| [id, name])
+            .chain(&reported.remote_volumes)
             .all(|name| name.len() <= MAX_NAME_BYTES)
         && reported.data.iter().all(is_small)
 }

@@ -184,6 +184,9 @@ pub struct NodeDescription {
     /// The named volumes that belong to a plugin or mount a file system: up to `MAX_NODE_VOLUMES`.
     #[serde(default)]
     pub remote_volumes: BTreeSet<String>,
+    /// The names of the volumes that the node has recently evicted from its trash, by their ids: up to `MAX_NODE_VOLUMES`.
+    #[serde(default)]
+    pub evicted_volumes: BTreeMap<String, String>,
 }
 
 impl NodeDescription {

@@ -32,7 +32,12 @@ pub fn from_changes(
     };
     let events = changes
         .iter()
-        .flat_map(|change| builder.events_of(change))
+        .flat_map(|change| {
+            builder
+                .events_of(change)
+                .into_iter()
+                .chain(volumes::evictions(change))
+        })
         .collect();
     if changes.iter().any(|change| change.kind == EventKind::Removed) {
         removed.forget_unused(after);
@@ -346,7 +351,7 @@ impl EventBuilder<'_> {
     }
 }
 
-fn reference(subject: EventSubject, id: &str, name: &str) -> ObjectRef {
+pub(super) fn reference(subject: EventSubject, id: &str, name: &str) -> ObjectRef {
     ObjectRef {
         subject,
         id: id.to_owned(),

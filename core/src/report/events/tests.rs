@@ -384,3 +384,27 @@ fn nodes_get_their_own_containers_and_only_managers_get_services() {
         ["Removed new", ""]
     );
 }
+
+#[test]
+fn each_eviction_from_a_trash_is_one_event() {
+    let mut world = World {
+        store: Store::new(),
+        index: 0,
+        removed: RemovedOwners::default(),
+    };
+    let mut node = node(&mut IdGen::from_number(1));
+    world.event_lines(node.clone());
+    let mut report = |evicted: &[(&str, &str)]| {
+        let evicted = evicted
+            .iter()
+            .map(|(id, name)| ((*id).to_owned(), (*name).to_owned()));
+        node.description.as_mut().unwrap().evicted_volumes = evicted.collect();
+        world.event_lines(node.clone())
+    };
+    assert_eq!(report(&[("b2", "data")]), ["volume data evict (deleted=b2)"]);
+    assert_eq!(
+        report(&[("a1", "data"), ("b2", "data")]),
+        ["volume data evict (deleted=a1)"]
+    );
+    assert_eq!(report(&[]), [""; 0]);
+}

@@ -1,7 +1,12 @@
-//! Derives the events of backups, restores and moves from changes to the cluster's volume records.
+//! Derives the events of backups, restores, moves and evictions from changes to the cluster's volume records.
 
-use super::{EventAction, derive::Attributes};
+use super::{
+    ClusterEvent, EventAction, EventSubject,
+    derive::{Attributes, hostname, reference},
+};
 use crate::model::{BackupStatus, ClusterVolume, OperationKind, OperationStep, VolumeOperation};
+use crate::store::{Event, Object};
+use std::sync::Arc;
 
 /// Returns the events that the backups of a volume's replicas cause, and an update for changed settings.
 pub(super) fn volume_actions(
@@ -80,4 +85,30 @@ pub(super) fn operation_actions(
         attributes.insert("with", names.join(","));
     }
     vec![(action, attributes)]
+}
+
+/// Returns an event for each volume that a node newly reports as evicted from its trash.
+pub(super) fn evictions(change: &Event) -> Vec<ClusterEvent> {
+    let (Object::Node(node), Some(Object::Node(old))) = (&change.object, &change.old) else {
+        return Vec::new();
+    };
+    let is_known = |id: &String| {
+        old.description
+            .as_ref()
+            .is_some_and(|old| old.evicted_volumes.contains_key(id))
+    };
+    let reported = node
+        .description
+        .iter()
+        .flat_map(|description| &description.evicted_volumes);
+    let event = |(id, name): (&String, &String)| ClusterEvent {
+        index: change.index,
+        wall: change.wall,
+        action: EventAction::Evict,
+        object: reference(EventSubject::Volume, name, name),
+        related: vec![reference(EventSubject::Node, node.id.as_str(), hostname(node))],
+        attributes: [("deleted", id.clone())].into(),
+        labels: Arc::default(),
+    };
+    reported.filter(|(id, _)| !is_known(id)).map(event).collect()
 }

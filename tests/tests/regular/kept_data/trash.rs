@@ -174,11 +174,13 @@ fn only_a_short_disk_or_a_restore_takes_the_space_of_the_trash() -> Result<()> {
         ensure!(names()?.is_empty());
         Ok(())
     })?;
-    says(
-        &host,
-        "system events --since 10m --until 0s --filter event=evict",
-        "recent",
-    )?;
+    until("the event", WAIT_TIMEOUT, || {
+        says(
+            &host,
+            "events --since 10m --until 0s --filter event=evict",
+            "recent",
+        )
+    })?;
 
     fill("live", (95 - used_percent()?) * 2)?;
     says(&host, "volume rm copy", "cannot be undone")?;

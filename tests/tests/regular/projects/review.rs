@@ -41,9 +41,18 @@ fn a_deploy_reports_what_it_would_delete_or_leave_out() -> Result<()> {
             "RELEASE=2 shoal up --to prod --strict; shoal exec web sh -c 'echo rows >/state/table'",
             "Converged",
         ),
-        ("shoal up --to prod --strict; shoal exec web cat /state/table", "rows"),
-        ("sed -i 's#/state, ##' compose.yaml; ! shoal up --to prod", "give --force"),
-        ("! shoal stack deploy --strict", "loss: shop_web no longer mounts its anonymous volume"),
+        (
+            "shoal up --to prod --strict; shoal exec web cat /state/table",
+            "rows",
+        ),
+        (
+            "sed -i 's#/state, ##' compose.yaml; ! shoal up --to prod",
+            "give --force",
+        ),
+        (
+            "! shoal stack deploy --strict",
+            "loss: shop_web no longer mounts its anonymous volume",
+        ),
         ("shoal exec web cat /state/table", "rows"),
         (
             "test $(shoal up --to prod --force --strict 2>&1 | tee /srv/output | grep -c loss:) = 2; cat /srv/output",

@@ -7,9 +7,9 @@ use crate::session::needs::ClusterNeeds;
 use shoal_agent_runtime::Runtime;
 use shoal_core::data::trash::{SHORT_DISK_PERCENT, eviction_order};
 use shoal_core::error_chain;
-use shoal_core::model::DeletedVolume;
+use shoal_core::model::{DeletedVolume, MAX_NODE_VOLUMES};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -26,6 +26,9 @@ const IMAGE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of volumes in the trash, so that its list fits into a response. Further ones are evicted.
 const MAX_VOLUMES: usize = 5000;
+
+/// How long a node reports its evictions after the last one, so that they become events even if no manager was reachable.
+const EVICTION_REPORT_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns whether the disk of the volumes is short of space or inodes.
 pub(super) fn is_short(runtime: &Runtime) -> bool {
@@ -139,7 +142,42 @@ impl Trash {
                     "cannot empty the trash"
                 );
             }
+            if !self.volumes().trash_directory().join(&volume.id).exists()
+                && let Err(error) = self.note_eviction(volume).await
+            {
+                tracing::warn!(%error, "cannot report an eviction to the cluster");
+            }
         }
+    }
+
+    /// Returns the ids and names of the volumes that were evicted last, oldest first.
+    pub(crate) async fn recent_evictions(&self) -> Vec<(String, String)> {
+        let file = self.evictions_file();
+        let written = tokio::fs::metadata(&file)
+            .await
+            .and_then(|found| found.modified());
+        if !written.is_ok_and(|time| time.elapsed().unwrap_or_default() < EVICTION_REPORT_PERIOD) {
+            return Vec::new();
+        }
+        let text = tokio::fs::read(file).await.unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    async fn note_eviction(&self, volume: DeletedVolume) -> std::io::Result<()> {
+        static WRITER: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let _guard = WRITER.lock().await;
+        let mut evicted = self.recent_evictions().await;
+        evicted.push((volume.id, volume.name));
+        evicted.drain(..evicted.len().saturating_sub(MAX_NODE_VOLUMES));
+        // A reader that saw an empty list would cause every event again.
+        let file = self.evictions_file();
+        let staged = file.with_extension("staged");
+        tokio::fs::write(&staged, serde_json::to_vec(&evicted)?).await?;
+        tokio::fs::rename(staged, file).await
+    }
+
+    fn evictions_file(&self) -> PathBuf {
+        self.volumes().trash_directory().with_extension("evicted")
     }
 
     fn is_empty(&self) -> bool {
