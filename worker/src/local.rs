@@ -27,6 +27,7 @@ mod progress;
 mod project;
 pub mod recent_log;
 mod removal;
+mod service;
 mod stats;
 mod stopping;
 mod target;
@@ -37,50 +38,18 @@ mod volumes;
 
 pub(crate) use data::DataJobs;
 pub(crate) use images::read_blob;
+pub use service::LocalService;
 pub use view::{NodeFacts, WorkerView};
 pub(crate) use volumes::{is_anonymous, is_of_container};
 
-use crate::local::events::{EventStream, NodeEvents};
+use crate::local::events::EventStream;
 use crate::session::streams::direct;
-use context::ContextKeyCache;
 use futures::stream::BoxStream;
-use shoal_agent_runtime::Runtime;
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, local_server::Local};
 use shoal_core::error_chain;
-use std::sync::Arc;
-use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-
-/// The implementation of the `Local` service. Cheap to clone.
-#[derive(Clone)]
-pub struct LocalService {
-    runtime: Runtime,
-    /// `None` until the node is a cluster member. Images can be loaded before that.
-    worker: watch::Receiver<Option<WorkerView>>,
-    is_member: removal::MemberCheck,
-    contexts: Arc<ContextKeyCache>,
-    events: NodeEvents,
-}
-
-impl std::fmt::Debug for LocalService {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LocalService").finish_non_exhaustive()
-    }
-}
-
-impl LocalService {
-    pub fn new(runtime: Runtime, worker: watch::Receiver<Option<WorkerView>>, events: NodeEvents) -> Self {
-        Self {
-            runtime,
-            worker,
-            is_member: Arc::new(|| true),
-            contexts: Arc::default(),
-            events,
-        }
-    }
-}
 
 /// Builds a status from an error, with its sources on one line.
 fn error_status(code: ErrorCode, error: &dyn std::error::Error) -> Status {
@@ -416,17 +385,14 @@ impl Local for LocalService {
         self.remove_volume(&request.into_inner()).await.map(Response::new)
     }
 
-    async fn trash_list(
-        &self,
-        _request: Request<v1::TrashListRequest>,
-    ) -> Result<Response<v1::TrashListResponse>, Status> {
+    async fn trash_list(&self, _: Request<v1::TrashListRequest>) -> RpcResult<v1::TrashListResponse> {
         Ok(Response::new(self.list_trash().await))
     }
 
     async fn trash_restore(
         &self,
         request: Request<v1::TrashRestoreRequest>,
-    ) -> Result<Response<v1::TrashRestoreResponse>, Status> {
+    ) -> RpcResult<v1::TrashRestoreResponse> {
         self.restore_from_trash(&request.get_ref().id)
             .await
             .map(Response::new)

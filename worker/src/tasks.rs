@@ -2,6 +2,7 @@
 
 pub mod assignment;
 pub(crate) mod clients;
+pub(crate) mod commands;
 pub mod disk;
 pub mod docker_socket;
 pub mod health;

@@ -1,9 +1,9 @@
 //! Runs the `pre_stop` hooks of a node's containers at shutdown, when no worker is running, and records their exits.
 
+use crate::tasks::commands::run_hook;
 use crate::tasks::disk::{Disk, StoredState};
 use crate::tasks::hooks::describe_failure;
 use crate::tasks::name::task_of;
-use crate::tasks::node_runtime::run_hook;
 use crate::tasks::task::Report;
 use shoal_agent_runtime::{ContainerId, Runtime};
 use shoal_core::error_chain;

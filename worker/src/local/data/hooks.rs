@@ -3,8 +3,8 @@
 use super::{DataJob, JobFailure, JobResult, sources::DataSource};
 use crate::data::ledger::mounts_data;
 use crate::session::board::PostedReport;
+use crate::tasks::commands::run_hook;
 use crate::tasks::hooks::describe_failure;
-use crate::tasks::node_runtime::run_hook;
 use shoal_agent_runtime::{ContainerId, ContainerState};
 use shoal_api::v1;
 use shoal_core::model::{BackupHooks, DesiredState, Hook, TaskState};
