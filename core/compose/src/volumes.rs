@@ -62,14 +62,12 @@ pub(crate) fn volumes(
                 "only volumes on a node's own disk can be backed up, not those of a plugin or a file server",
             );
         }
-        if volume.is_external {
-            if volume.driver != VolumeDriver::default() {
-                reader.error(
-                    &inner,
-                    "an external volume is used as it is; driver and driver_opts cannot be set with \
-                     external",
-                );
-            }
+        if volume.is_external && volume.driver != VolumeDriver::default() {
+            reader.error(
+                &inner,
+                "an external volume is used as it is; driver and driver_opts cannot be set with \
+                 external",
+            );
         }
         if volume.name.is_empty() {
             volume.name = if volume.is_external {

@@ -109,7 +109,7 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> PlanRes
         VolumeChange::UndeleteSecrets { name } => data_secrets::undelete(tx, name)?,
         VolumeChange::AgeSecrets => data_secrets::age(tx),
         VolumeChange::RecordStored(stored) => {
-            stored.iter().try_for_each(|stored| record_stored(tx, stored))?
+            stored.iter().try_for_each(|stored| record_stored(tx, stored))?;
         }
         VolumeChange::ClearStale { name, node } => {
             clear_stale(tx, name, resolve::node(tx.base(), node.as_str())?);
@@ -404,7 +404,7 @@ pub(super) fn forget_deleted(tx: &mut Transaction<'_>, node: &NodeId) {
     for volume in view.cluster_volumes().filter(|volume| volume.mirror.is_none()) {
         if volume.replica_on(node).is_some() && holds::is_deleted(view, node, &volume.name) {
             edit(tx, &volume.name, |volume| {
-                volume.replicas.retain(|_, replica| replica.node != *node)
+                volume.replicas.retain(|_, replica| replica.node != *node);
             });
         }
     }

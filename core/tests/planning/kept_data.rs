@@ -95,7 +95,7 @@ fn replicas_share_their_volume_unless_the_spec_asks_for_copies() {
         (
             |spec| {
                 driver(spec).options =
-                    [("type".into(), "nfs".into()), ("device".into(), ":/data".into())].into()
+                    [("type".into(), "nfs".into()), ("device".into(), ":/data".into())].into();
             },
             3,
         ),
@@ -105,7 +105,7 @@ fn replicas_share_their_volume_unless_the_spec_asks_for_copies() {
         let (mut world, nodes) = three_nodes();
         for node in &nodes {
             describe(&mut world, node, |description| {
-                description.volume_drivers.extend(["rclone".to_owned()])
+                description.volume_drivers.extend(["rclone".to_owned()]);
             });
         }
         let mut spec = service("web", 3, volume("data"));
@@ -233,7 +233,7 @@ fn no_task_creates_an_external_volume_or_a_substitute_for_a_remote_one() {
         let (mut world, [_, _, three]) = three_nodes();
         let give = |world: &mut World| {
             describe(world, &three, |description| {
-                description.remote_volumes.extend(["orders".to_owned()])
+                description.remote_volumes.extend(["orders".to_owned()]);
             });
         };
         if external.is_empty() {

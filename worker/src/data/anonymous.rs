@@ -89,10 +89,9 @@ impl AnonymousVolumes {
         let note = move || {
             for volume in mounted {
                 let dir = volumes.directory(&volume.name);
+                let baseline = volume.is_fresh.then(|| Fingerprint::of(&dir.join("_data")));
                 LastUse::update(&dir, |used| {
-                    if volume.is_fresh {
-                        used.baseline = Fingerprint::of(&dir.join("_data"));
-                    }
+                    used.baseline = baseline.unwrap_or(used.baseline.take());
                     volume.describe(used, &task);
                 });
             }
@@ -313,7 +312,7 @@ impl MountedVolume {
 pub(super) fn note_running(runtime: &Runtime, id: &ContainerId, task: &AssignedTask) {
     for volume in volumes_of(id, task, &BTreeSet::new()) {
         LastUse::update(&runtime.volumes().directory(&volume.name), |used| {
-            used.add_writer(&volume.name, task)
+            used.add_writer(&volume.name, task);
         });
     }
 }

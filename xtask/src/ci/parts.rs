@@ -130,7 +130,7 @@ pub(super) const TARGETS: &[Target] = {
             part("cargo-install", Hosts(Package, Alone, &["slow::release::install::"])),
             part("drbd-model", Hosts(Package, Alone, &["slow::release::drbd_model::"])),
             part("mirror-failovers", Hosts(Package, Alone, &["slow::release::mirrors::"])),
-            part("mirror-blackout", Hosts(Package, Alone, &["slow::release::mirrors::a_blackout"])),
+            part("mirror-blackout", Hosts(Package, Alone, &["slow::release::mirrors::a_blackout", "slow::release::mirrors::a_deleted"])),
             part("mirror-changes", Hosts(Package, Alone, &["slow::release::mirrors::a_mirror_is_converted"])),
             part("mirror-maintenance", Hosts(Package, Alone, &["slow::release::mirrors::a_mirror_survives"])),
             part("server-faults", Hosts(Package, Alone, &["slow::release::servers::"])),

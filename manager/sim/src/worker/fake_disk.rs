@@ -100,7 +100,7 @@ impl FakeDisk {
             }
             DiskAction::Delete(name, id) if self.volumes.get(&name).is_none_or(|record| record.id != id) => {}
             DiskAction::SetAside(name) | DiskAction::Delete(name, _) => {
-                self.released.extend(self.volumes.remove(&name).map(|old| old.id))
+                self.released.extend(self.volumes.remove(&name).map(|old| old.id));
             }
         }
     }

@@ -97,7 +97,7 @@ impl Attempt<'_> {
                 transfer.await?;
             }
             Job::Install if self.operation.is_undelete() => {
-                drop(self.simple(Action::Undelete(v1::NoParameters {})).await?)
+                drop(self.simple(Action::Undelete(v1::NoParameters {})).await?);
             }
             Job::Install => {
                 let time = self.operation.meta.created_at.0;

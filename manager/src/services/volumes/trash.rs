@@ -39,16 +39,15 @@ impl VolumesService {
         let mut lists = stream::iter(nodes)
             .map(|node| self.trash_of(node))
             .buffered(CONCURRENCY);
+        let is_visible = |volume: &v1::DeletedVolume| {
+            let volume = DeletedVolume::try_from(volume.clone());
+            volume.is_ok_and(|volume| scope.rights().is_none_or(|rights| volume.is_visible_to(rights)))
+        };
         let mut response = v1::ListDeletedVolumesResponse::default();
         while let Some(listed) = lists.next().await {
             match listed {
                 Ok(mut trash) => {
-                    trash.volumes.retain(|volume| {
-                        let volume = DeletedVolume::try_from(volume.clone());
-                        volume.is_ok_and(|volume| {
-                            scope.rights().is_none_or(|rights| volume.is_visible_to(rights))
-                        })
-                    });
+                    trash.volumes.retain(is_visible);
                     response
                         .nodes
                         .extend((!trash.volumes.is_empty()).then_some(trash));

@@ -71,6 +71,16 @@ fn a_mirror_is_converted_restored_grown_and_moved() -> Result<()> {
 }
 
 #[test]
+fn a_deleted_mirror_returns_with_every_commit() -> Result<()> {
+    with_site(|site| {
+        remove(site)?;
+        site.run("shoal volume undelete shop_data")?;
+        site.deploy()?;
+        site.check("an undelete")
+    })
+}
+
+#[test]
 fn a_mirror_survives_the_maintenance_of_its_machines() -> Result<()> {
     with_site(maintain)
 }
@@ -187,9 +197,8 @@ fn with_site(test: impl FnOnce(&mut Site<'_>) -> Result<()>) -> Result<()> {
         acknowledged: &acknowledged,
         start: Instant::now(),
     };
-    site.run(&format!(
-        "shoal address create {ADDRESS}; shoal stack deploy -c - shop <<'END'{STACK}END"
-    ))?;
+    site.run(&format!("shoal address create {ADDRESS}"))?;
+    site.deploy()?;
     until("the database", TIMEOUT, || {
         site.sql("create table if not exists log (key uuid primary key default gen_random_uuid())")
     })?;
@@ -236,6 +245,11 @@ fn request(net: &Netns) -> Result<String> {
 impl Site<'_> {
     fn run(&self, script: &str) -> Result<String> {
         self.machines[0].run(script)
+    }
+
+    fn deploy(&self) -> Result<()> {
+        self.run(&format!("shoal stack deploy -c - shop <<'END'{STACK}END"))
+            .map(drop)
     }
 
     fn sql(&self, statement: &str) -> Result<String> {
