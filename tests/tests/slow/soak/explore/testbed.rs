@@ -122,6 +122,7 @@ impl Testbed {
         hosts[0].shoal(&["address", "create", FLOATING])?;
         folder_store(&hosts)?;
         let client = lan.client("client")?;
+        hosts[0].shoal(&["user", "create", "admin", "--role", "admin"])?;
         let create = format!("user create operator --role operator --stack {STACK} --host *.{STACK}.test");
         hosts[0].shoal(&create.split(' ').collect::<Vec<_>>())?;
         for user in ["admin", "operator"] {
