@@ -15,7 +15,7 @@ use std::{
 /// The variable with the words that run a program on a disposable Docker host. They must pass on its arguments unchanged.
 pub(super) const PEER_VARIABLE: &str = "SHOAL_COMPOSE_PEER";
 
-/// Lists the containers, the services of the open pipes, the records and the project's volumes, with a line between them.
+/// Lists the containers, the services of the open pipes, the records and the project's named volumes, with a line between them.
 const OBSERVATION: &str = r#"compose --profile extra ps -a --format json 2>/dev/null
 echo --
 for pipe in out/pipes/*; do
@@ -23,7 +23,7 @@ for pipe in out/pipes/*; do
 done
 echo --
 LC_ALL=C sort out/records
-$TOOL volume ls -q | grep "^${PWD##*/}_" | LC_ALL=C sort
+$TOOL volume ls -q | grep "^${PWD##*/}_[^.]*$" | LC_ALL=C sort
 "#;
 
 /// A Docker host with a copy of the pinned Compose, which is removed when this is dropped.
