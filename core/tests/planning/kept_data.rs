@@ -6,6 +6,7 @@ use super::{
     world::World,
 };
 use shoal_core::{
+    data::volumes::anonymous,
     model::*,
     plan::planner::PlannerInput,
     request::{OperationRequest, Request, Response, UserChange, VolumeChange, rejection::RejectionCode},
@@ -196,6 +197,25 @@ fn a_cache_waits_for_its_dump_until_that_is_ephemeral() {
     };
     findings(&mut world, &update);
     assert!(matches!(&nodes_of(&world, "cache")[..], [Some(node)] if *node != home));
+}
+
+#[test]
+fn a_copy_that_was_set_aside_is_not_the_data_of_its_replica() {
+    let (mut world, _) = three_nodes();
+    create(&mut world, service("cache", 1, MountSource::volume(None, false)));
+    world.run_workers();
+    let home = nodes_of(&world, "cache").remove(0).unwrap();
+    let name = VolumeSlot::new("cache", &Slot::Replica(1)).volume("/data");
+    report(&mut world, &home, &name, 1, Some(("cache", 1)));
+    report(
+        &mut world,
+        &home,
+        &format!("{name}.moved-20270109-120000"),
+        2,
+        None,
+    );
+    let service = world.view().service_by_name("cache").unwrap();
+    assert_eq!(anonymous::of_service(world.view(), service), [name].into());
 }
 
 #[test]

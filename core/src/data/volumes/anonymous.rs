@@ -62,6 +62,8 @@ pub fn written(
         let lost = records.filter(|volume| holds::describe_loss(view, volume).is_some());
         names.extend(lost.map(|volume| volume.name.clone()));
     }
+    // The copies that moves and restores set aside have the prefix too.
+    names.retain(|name| belongs_to(name, service, slot));
     if !names.is_empty() {
         for path in replaced_paths(container) {
             names.remove(&replica.volume(path));
