@@ -292,8 +292,6 @@ impl Deleter<'_> {
                 exec(&format!("printf {}, >>/data/records", self.written))?;
                 *expected += &format!("{},", self.written);
             }
-            // The rules hold once the node has reported the data.
-            self.node_of(store.volume)?;
         }
         let listed = Vec::from_iter(
             self.testbed
