@@ -34,7 +34,7 @@ pub(super) fn run(old: &Path, new: &Path, managers: usize) -> Result<Totals> {
     };
     let mut backups = vec![scenario.next_backup().context("before the upgrade")?];
 
-    scenario.write_anonymous_volume()?;
+    scenario.workload.start_cache(&scenario.hosts)?;
     scenario.install(new, &[2]).context("upgrade")?;
     if managers > 1 {
         let refusal = scenario.hosts[2].shoal_fails(1, &FINALIZE)?;
@@ -93,23 +93,6 @@ impl Scenario {
         let rows = stored_rows(&self.hosts[0])?;
         Workload::expect_progress(&mut self.hosts)?;
         Ok((self.hosts[0].backups("app_db")?.pop().context("no backup")?, rows))
-    }
-
-    /// Has a task of the old release write to an anonymous volume.
-    fn write_anonymous_volume(&self) -> Result<()> {
-        self.hosts[0].create("cache", &["--mount=target=/data"], &SLEEP)?;
-        self.hosts[0]
-            .run_script("cache.1", "printf dump > /data/file")
-            .map(drop)
-    }
-
-    /// Checks that the running task's anonymous volume has become its replica's.
-    fn expect_adoption(&self, task: &[String], output: &str) -> Result<()> {
-        let manager = &self.hosts[0];
-        ensure!(output.contains("cache on "), "{output}");
-        ensure!(manager.running("cache", 1)? == task, "the task was replaced");
-        manager.shoal(&["service", "update", "-q", "--force", "cache"])?;
-        manager.wait_content("cache.1", "/data/file", "dump")
     }
 
     /// Backs up the cluster, and a volume that no task uses.
@@ -171,10 +154,9 @@ impl Scenario {
     }
 
     /// Finalises the upgrade through the last manager, and checks that what the old release has recorded is still there.
-    fn finalize(&self) -> Result<()> {
-        let task = self.hosts[0].running("cache", 1)?;
+    fn finalize(&mut self) -> Result<()> {
         let output = self.hosts[self.managers - 1].shoal(&FINALIZE)?;
-        self.expect_adoption(&task, &output)?;
+        ensure!(output.contains("cache on "), "{output}");
         for manager in &self.hosts[..self.managers] {
             let status = upgrade_status(manager)?;
             ensure!(status["Pending"] == false, "{status}");
@@ -193,7 +175,8 @@ impl Scenario {
         let first = manager.backups("app_db")?.remove(0);
         manager.shoal(&["backup", "pin", "app_db", "--backup", &first])?;
         check_writes(&self.hosts[..self.managers])?;
-        self.workload.expect_no_restart(&self.hosts)
+        self.workload.expect_no_restart(&self.hosts)?;
+        self.workload.expect_kept_cache(&self.hosts)
     }
 
     /// Stops the load, and restores a backup of each stage.

@@ -126,6 +126,23 @@ impl Workload {
         Ok(())
     }
 
+    /// Adds a service that writes to an anonymous volume.
+    pub(super) fn start_cache(&mut self, hosts: &[Host]) -> Result<()> {
+        hosts[0].create("cache", &["--mount=target=/data"], &SLEEP)?;
+        hosts[0].run_script("cache.1", "printf dump > /data/file")?;
+        self.containers = containers(hosts)?;
+        Ok(())
+    }
+
+    /// Replaces the task of that service. Its successor must find the file.
+    pub(super) fn expect_kept_cache(&mut self, hosts: &[Host]) -> Result<()> {
+        hosts[0].shoal(&["service", "update", "-q", "--force", "cache"])?;
+        hosts[0].wait_content("cache.1", "/data/file", "dump")?;
+        hosts[0].shoal(&["service", "rm", "--detach=false", "cache"])?;
+        self.containers = containers(hosts)?;
+        Ok(())
+    }
+
     pub(super) fn expect_no_restart(&self, hosts: &[Host]) -> Result<()> {
         until("only the lasting containers", WAIT_TIMEOUT, || {
             let before = &self.containers;
