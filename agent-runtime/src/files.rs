@@ -9,6 +9,7 @@ pub(crate) mod mapped_root;
 pub(crate) mod mounts;
 pub(crate) mod pack;
 pub(crate) mod path;
+pub(crate) mod sqlite;
 
 use std::path::PathBuf;
 use std::time::SystemTime;

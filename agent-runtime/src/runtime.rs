@@ -35,6 +35,7 @@ mod reserve;
 mod sealed;
 mod secret_values;
 mod sharing;
+mod sqlite_logs;
 pub(crate) mod start;
 pub(crate) mod stats;
 pub(crate) mod top;
@@ -88,6 +89,8 @@ struct Inner {
     internal: Mutex<BTreeSet<ContainerId>>,
     /// Serializes mounting and unmounting the directories that managed plugins share with the host.
     propagated_mounts: Mutex<()>,
+    /// Serializes moving the logs of SQLite databases.
+    sqlite_logs: tokio::sync::Mutex<()>,
 }
 
 /// In-memory state of one container.
@@ -181,6 +184,7 @@ impl Inner {
             entries: Mutex::default(),
             internal: Mutex::default(),
             propagated_mounts: Mutex::default(),
+            sqlite_logs: tokio::sync::Mutex::default(),
         }
     }
 

@@ -40,6 +40,8 @@ pub(super) struct BundleInputs<'a> {
     pub(super) hooks: Option<Hooks>,
     pub(super) image: &'a ImageConfig,
     pub(super) rootfs: &'a Rootfs,
+    /// Whether the files that the container syncs must survive a power failure.
+    pub(super) durable: bool,
     pub(super) volumes: BTreeMap<String, PathBuf>,
     /// The AppArmor profile for the container's processes.
     pub(super) apparmor: Option<String>,
@@ -238,7 +240,7 @@ fn write_spawn_files(
         lowers: bundle.rootfs.lowers.clone(),
         upper: bundle.rootfs.upper.clone(),
         work: bundle.rootfs.work.clone(),
-        durable: bundle.spec.is_durable(),
+        durable: bundle.durable,
         cgroup: group.clone(),
         payloads: !bundle.spec.payloads.is_empty(),
         resources: serde_json::to_string(&resources.unwrap_or_default())?,

@@ -145,7 +145,10 @@ impl Runtime {
         }
         let variables = payloads.map(PayloadFiles::variables).transpose();
         let variables = variables.map_err(io_error(&spec, "setting its variables from secrets"))?;
-        let rootfs = self.prepare_rootfs(&spec).await?;
+        let has_database = Box::pin(self.prepare_logs(&spec)).await;
+        let has_database = has_database.map_err(io_error(&spec, "looking for the logs of its databases"))?;
+        let durable = spec.is_durable() || has_database;
+        let rootfs = self.prepare_rootfs(&spec, durable).await?;
         self.inner.crash_point("shoald.create.2-snapshot-prepared");
         bundle::create_run_dir(directory, &spec)?;
         self.inner.crash_point("shoald.create.3-directory-made");
@@ -160,7 +163,7 @@ impl Runtime {
         let mut spec = spec;
         spec.env.extend(variables.into_iter().flatten());
         let spec = Arc::new(spec);
-        let rootfs = self.write_bundle(&spec, directory, rootfs).await?;
+        let rootfs = self.write_bundle(&spec, directory, rootfs, durable).await?;
         self.inner.crash_point("shoald.create.4-bundle-written");
         let inner = Arc::clone(&self.inner);
         let id = spec.id.clone();
@@ -203,7 +206,7 @@ impl Runtime {
         Ok(())
     }
 
-    async fn prepare_rootfs(&self, spec: &ContainerSpec) -> Result<Rootfs, CreateError> {
+    async fn prepare_rootfs(&self, spec: &ContainerSpec, durable: bool) -> Result<Rootfs, CreateError> {
         let parsed = |digest: &str, field: &str| {
             digest.parse::<Digest>().map_err(|error| CreateError::Spec {
                 field: field.to_owned(),
@@ -217,7 +220,7 @@ impl Runtime {
             image: digest.clone(),
             mounted: mounted.collect::<Result<_, _>>()?,
             persistent: spec.layer.is_some(),
-            durable: spec.is_durable(),
+            durable,
         };
         self.inner
             .snapshots
@@ -240,6 +243,7 @@ impl Runtime {
         spec: &Arc<ContainerSpec>,
         directory: &RunDir,
         rootfs: Rootfs,
+        durable: bool,
     ) -> Result<Rootfs, CreateError> {
         let snapshot = |error: &dyn std::error::Error| CreateError::Snapshot {
             id: spec.id.clone(),
@@ -271,6 +275,7 @@ impl Runtime {
                 hooks,
                 image: &image,
                 rootfs: &rootfs,
+                durable,
                 volumes,
                 apparmor,
                 id_range: super::id_ranges::recorded(&directory),

@@ -19,7 +19,7 @@ use crate::container::status::{Exit, ExitReason};
 use crate::reserve::OomCause;
 
 use super::process::Process;
-use super::{ContainerEntry, Inner, cgroup, reserve};
+use super::{ContainerEntry, Inner, Runtime, cgroup, reserve};
 
 /// How long to wait for the main process's exit status after its shim was killed. The status is available
 /// once the orphaned process is reaped, which is almost immediate. Kernels before 6.15 never report it, so
@@ -49,6 +49,10 @@ pub(super) async fn watch(inner: Arc<Inner>, entry: Arc<ContainerEntry>, id: Con
         Ok(exit) => {
             if exit.oom_cause == OomCause::Node {
                 inner.reserve.record_kill(exit.at);
+            }
+            // A failure is reported again by the removal, and by the next container that mounts the database.
+            if let Err(error) = Box::pin(Runtime { inner }.move_logs_out(&id)).await {
+                tracing::warn!(container = %id, %error, "cannot keep the log of a SQLite database");
             }
             entry.publish_exit(exit);
         }

@@ -81,10 +81,10 @@ pub struct PutFiles {
 }
 
 /// An open container root, with the layer that backs it if the container has exited.
-struct Root {
-    directory: OwnedFd,
+pub(super) struct Root {
+    pub(super) directory: OwnedFd,
     /// The user namespace of a running container, whose mounts show the host's IDs.
-    id_range: Option<IdRange>,
+    pub(super) id_range: Option<IdRange>,
     // The layer's lock prevents a second mount of the same files.
     layer: Option<Rootfs>,
     // A plugin stops serving a volume once it is unmounted, even if it is still open.
@@ -205,7 +205,7 @@ impl Runtime {
         layers.ok_or_else(|| FilesError::NotFound(id.clone()))
     }
 
-    async fn open_root(&self, at: &FilesRoot) -> Result<Root, FilesError> {
+    pub(super) async fn open_root(&self, at: &FilesRoot) -> Result<Root, FilesError> {
         let id = &at.container;
         let directory = self.inner.run_dir(id);
         let running = run_blocking(move || Ok(exec::open_root(&directory).unwrap_or_default())).await?;

@@ -154,6 +154,7 @@ impl Runtime {
             self.remove_leftovers(&id).await;
         }
         volumes::release_unused(&self.inner).await;
+        tokio::spawn(self.clone().adopt_logs(existing));
         if let Err(error) = plugins::unshare_unused(&self.inner).await {
             tracing::warn!(%error, "failed to unmount the directory of a removed plugin");
         }

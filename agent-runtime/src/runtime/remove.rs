@@ -99,6 +99,8 @@ impl Runtime {
             cgroup::remove(&group).await.map_err(failed("the cgroup"))?;
         }
         self.inner.crash_point("shoald.remove.3-cgroup-gone");
+        let moved = Box::pin(self.move_logs_out(id)).await;
+        moved.map_err(failed("the log of a SQLite database"))?;
         let released = self.inner.snapshots.release(id.as_str()).await;
         released
             .map_err(|error| io::Error::other(error_chain(&error)))

@@ -72,6 +72,11 @@ impl Runtime {
             return Ok(started);
         }
         self.inner.crash_point("shoald.start.1-asked");
+        let moved = Box::pin(self.move_logs_in(id)).await;
+        moved.map_err(|error| StartError::Spawn {
+            id: id.clone(),
+            message: shoal_images::error_chain(&error),
+        })?;
         let shim_error = |source| StartError::Shim {
             id: id.clone(),
             source,

@@ -207,7 +207,7 @@ pub(super) async fn host_mounts(inner: &Inner, mounts: &[Mount]) -> Result<Vec<H
     Ok(resolved)
 }
 
-fn subpath(mount: &Mount) -> Option<&Path> {
+pub(super) fn subpath(mount: &Mount) -> Option<&Path> {
     let mut options = mount.options.iter();
     options.find_map(|option| option.strip_prefix("volume-subpath=").map(Path::new))
 }

@@ -3,6 +3,7 @@
 mod anonymous;
 mod privacy;
 mod restores;
+mod sqlite;
 mod trash;
 
 use anyhow::{Result, ensure};
@@ -35,7 +36,8 @@ fn refuses(host: &Host, line: &str, part: &str) -> Result<()> {
     let error = String::from_utf8(output.stderr)?;
     ensure!(
         !output.status.success() && error.contains(part),
-        "expected {part:?} from shoal {line}, found {error}"
+        "expected {part:?} from shoal {line}, found {}: {error}",
+        output.status
     );
     Ok(())
 }

@@ -8,7 +8,7 @@ use shoal_tests::{
 use std::process::Command;
 
 /// The tests that run once more with an ordinary user's cluster.
-const REPEATED: [&str; 11] = [
+const REPEATED: [&str; 12] = [
     "backups::missing::",
     "backups::restores::",
     "backups::schedules::",
@@ -16,6 +16,7 @@ const REPEATED: [&str; 11] = [
     "cluster::volumes::",
     "containers::container_has_dns_name_port_and_volume",
     "docker::volumes::",
+    "kept_data::sqlite::the_logs_lie",
     "projects::compose::",
     "run::files_of_the_host_and_volumes",
     "run::tmpfs_inherits_mode",

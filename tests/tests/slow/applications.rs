@@ -6,6 +6,7 @@
 mod alembic;
 mod etcd;
 pub(crate) mod laptop;
+mod sqlite;
 mod wordpress;
 
 use anyhow::{Context, Result, ensure};

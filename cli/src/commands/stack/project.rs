@@ -75,9 +75,6 @@ pub(super) async fn prepare(
     omissions: &mut Omissions,
     review: &mut super::review::Review,
 ) -> Result<(String, Seeds)> {
-    data_files::check_databases(stack, |path| {
-        !request.is_remote || request.relative.contains(path)
-    })?;
     let mut project = Project {
         dir: request.dir.to_owned(),
         sources: sources(stack, request.relative),
@@ -94,6 +91,7 @@ pub(super) async fn prepare(
     }
     project.data_files = data_files::find(stack, &project, &cluster, request.writable);
     let plans = binds::decide(stack, &project, &cluster, policy);
+    data_files::check_uploads(&project, &plans)?;
     report::unused_copies(&project, &plans, &cluster, omissions);
     let images = Shipper::new(
         connection,

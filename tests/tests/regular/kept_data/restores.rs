@@ -87,7 +87,7 @@ fn a_restored_server_has_its_project_files_and_waits_for_volumes_with_later_back
 }
 
 #[test]
-fn a_deploy_refuses_a_missing_external_volume_and_a_single_sqlite_file() -> Result<()> {
+fn a_deploy_refuses_a_missing_external_volume() -> Result<()> {
     let host = Host::with_busybox("refusals")?;
     let line = format!("stack deploy -c {FILE} shop");
     let external = format!(
@@ -97,12 +97,5 @@ fn a_deploy_refuses_a_missing_external_volume_and_a_single_sqlite_file() -> Resu
     refuses(&host, &line, "no node has the external volume orders")?;
     said(&host, "volume create orders")?;
     deploy(&host, &external)?;
-
-    host.write_file("/srv/shop/app.db", b"SQLite format 3\0\x10\0\x02\x02")?;
-    host.write_file(
-        FILE,
-        format!("services: {{app: {{{APP}, volumes: ['./app.db:/app.db']}}}}"),
-    )?;
-    refuses(&host, &line, "mount that folder")?;
     host.finish()
 }

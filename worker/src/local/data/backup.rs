@@ -207,7 +207,17 @@ impl DataJob {
             .iter()
             .zip(&leases)
             .find_map(|(id, lease)| Some((*id, lease.as_ref().err()?)));
-        let capture = self.unless_cancelled(self.capture(process, sources, &users));
+        let running = || {
+            users
+                .iter()
+                .filter(|user| user.writes && user.state == ContainerState::Running)
+        };
+        let capture = self.unless_cancelled(async {
+            for user in running() {
+                self.runtime.copy_logs_out(&user.id).await?;
+            }
+            self.capture(process, sources, &users).await
+        });
         let mut result = match unfrozen {
             Some((id, error)) => Err(JobFailure(format!(
                 "cannot freeze container {}: {error}",
@@ -224,6 +234,10 @@ impl DataJob {
                 "the last pass over {} MB of changed files took longer than the pause of {limit:?}; raise max_pause, or use the consistency stop",
                 remaining / 1_000_000
             )));
+        }
+        for user in running() {
+            let removed = self.runtime.remove_log_copies(&user.id).await;
+            result = result.and(removed.map_err(JobFailure::from));
         }
         join_all(leases.into_iter().flatten().map(|lease| lease.thaw())).await;
         writers

@@ -3,11 +3,16 @@
 //! Most files are bound without `:ro` although they are only read. Treating those as data would tie their services to one
 //! node, so a file is data only if the Compose file or the file itself indicates it.
 
-use super::binds::{Cluster, PathKind, Project};
+use super::binds::{BindPlan, Cluster, PathKind, Project};
 use crate::failure::hinted;
 use anyhow::Result;
 use shoal_core::model::{MountSource, StackSpec};
-use std::{collections::BTreeSet, fs::File, io::Read, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    io::Read,
+    path::Path,
+};
 
 const SQLITE_HEADER: &str = "SQLite format 3\0";
 /// The byte of that header which is `WAL_VERSION` if the database has a write-ahead log.
@@ -49,35 +54,22 @@ pub(super) fn find(
     files.map(|(path, _)| path.clone()).collect()
 }
 
-/// Rejects a writable mount of a single SQLite file. The newest commits are in a file beside it, which ends with the container.
-///
-/// Without a write-ahead log, that file exists only during a transaction, and a laptop's container keeps it through a crash.
-pub(super) fn check_databases(stack: &StackSpec, is_local: impl Fn(&String) -> bool) -> Result<()> {
-    for (name, service) in &stack.services {
-        let container = &service.task.container;
-        for mount in container.mounts.iter().filter(|mount| !mount.read_only) {
-            let MountSource::Bind { path, .. } = &mount.source else {
-                continue;
-            };
-            if !is_local(path) || PathKind::detect(path) != PathKind::File {
-                continue;
-            }
-            let file = Path::new(path);
-            let start = first_bytes(file).unwrap_or_default();
-            let is_database = start.starts_with(SQLITE_HEADER.as_bytes());
-            let has_log = is_database && start.get(WRITE_VERSION_OFFSET) == Some(&WAL_VERSION);
-            let becomes_database = is_blank(file)
-                && file
-                    .extension()
-                    .is_some_and(|text| text == "sqlite" || text == "sqlite3");
-            if has_log || (!container.keeps_files() && (is_database || becomes_database)) {
-                let message = format!(
-                    "service {name} mounts the SQLite database {path} as a single file, so its log, which has the newest commits, would be lost with the container"
-                );
-                let hint = "Move the file into a folder, and mount that folder. If a deployed service has changed the database, first \
-                            fetch it and its -wal file with `shoal cp`. If it is only read, mount it with :ro.";
-                return Err(hinted(message, hint));
-            }
+/// Rejects the upload of a single SQLite file with a write-ahead log. Its newest commits are in another file, so neither the upload
+/// nor the search for changes on the node would see them.
+pub(super) fn check_uploads(project: &Project, plans: &BTreeMap<String, BindPlan>) -> Result<()> {
+    for path in &project.data_files {
+        let start = first_bytes(Path::new(path)).unwrap_or_default();
+        if matches!(plans.get(path), Some(BindPlan::Volume { root }) if root == path)
+            && start.starts_with(SQLITE_HEADER.as_bytes())
+            && start.get(WRITE_VERSION_OFFSET) == Some(&WAL_VERSION)
+        {
+            let message = format!(
+                "{} is a SQLite database with a write-ahead log, which cannot be uploaded as a single file",
+                project.relative(path)
+            );
+            let hint = "Move it and its -wal file into a folder, and mount that folder. If a deployed service has changed the \
+                        database, first fetch both with `shoal cp`. If it is only read, mount it with :ro.";
+            return Err(hinted(message, hint));
         }
     }
     Ok(())
