@@ -9,7 +9,7 @@ use super::{
     Client, attach,
     multi::for_each_name,
     request_id,
-    run::wait::{unless_port_taken, until_ready, until_started},
+    run::wait::{unless_start_fails, until_ready, until_started},
     session::{self, SessionEnd, SessionOptions},
     volume::users::{keep_anonymous_volumes, remove_anonymous_volumes},
 };
@@ -187,7 +187,7 @@ async fn start_attached(
     };
     let task = until_ready(connection, &started.service, started.first_task).await?;
     let session = attach::attach_to_task(connection, task, options, started.changed);
-    match Box::pin(unless_port_taken(
+    match Box::pin(unless_start_fails(
         connection,
         &started.service,
         started.first_task,

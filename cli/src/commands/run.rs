@@ -87,7 +87,14 @@ pub(crate) async fn run(client: &Client, args: RunArgs) -> Result<()> {
         Err(error) => return combine_results(Err(not_run(error)), cleanup.remove().await),
     };
     let session = attach::attach_to_task(&connection, task, options, true);
-    match Box::pin(wait::unless_port_taken(&connection, &created.service, 1, session)).await {
+    match Box::pin(wait::unless_start_fails(
+        &connection,
+        &created.service,
+        1,
+        session,
+    ))
+    .await
+    {
         Ok(SessionEnd::Detached) => {
             note(&format!(
                 "\nDetached; the container keeps running. Reattach with `shoal attach {name}`, or stop \

@@ -4,6 +4,7 @@
 
 use super::waiting::{WaitNotice, WaitPrinter};
 use crate::{
+    commands::session::SessionEnd,
     connect::Connection,
     failure::{Exit, NOT_RUN},
     output::note_line,
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 /// Docker's exit codes for a program that cannot be executed or found.
 const NOT_EXECUTABLE: i32 = 126;
 const NOT_FOUND: i32 = 127;
+const KILLED: i32 = 137;
 
 /// Waits until the container's task is ready for the client to attach, and returns its ID. Tasks with a
 /// sequence number below `first` belong to earlier starts of the container and are ignored.
@@ -41,37 +43,48 @@ pub(in crate::commands) async fn until_started(
     first: u64,
 ) -> Result<()> {
     match wait_for_task(connection, (service, first), has_started).await? {
-        Outcome::Reached(task) if task.status.state.is_terminal() && !task.status.has_run() => {
-            Err(not_started(&task))
-        }
-        Outcome::Reached(task) => check_ports(&task),
+        Outcome::Reached(task) => check_start(&task),
         // `Removed` counts as started: a container is only removed automatically after its program has run.
         Outcome::Removed => Ok(()),
     }
 }
 
-/// Runs the session of an attached client. Ends it with an error if one of the container's ports is not published.
-pub(in crate::commands) async fn unless_port_taken<T>(
+/// Runs the session of an attached client. Ends it with an error if the program cannot be started, or if one of the container's
+/// ports is not published.
+pub(in crate::commands) async fn unless_start_fails(
     connection: &Connection,
     service: &str,
     first: u64,
-    session: impl Future<Output = Result<T>>,
-) -> Result<T> {
+    session: impl Future<Output = Result<SessionEnd>>,
+) -> Result<SessionEnd> {
     // The session reports all other failures, and forwards the signals that end this wait.
-    let started = wait_for_task(connection, (service, first), has_started);
+    let mut started = Box::pin(wait_for_task(connection, (service, first), has_started));
     let mut session = Box::pin(session);
-    tokio::select! {
-        end = &mut session => return end,
-        Ok(Outcome::Reached(task)) = started => check_ports(&task)?,
+    let (outcome, end) = tokio::select! {
+        end = &mut session => match end? {
+            // A container that fails to start is killed, and only its task has the reason.
+            SessionEnd::Exited(exit) if exit.code == KILLED => (started.await, Some(SessionEnd::Exited(exit))),
+            end => return Ok(end),
+        },
+        outcome = &mut started => (outcome, None),
+    };
+    if let Ok(Outcome::Reached(task)) = outcome {
+        check_start(&task)?;
     }
-    session.await
+    match end {
+        Some(end) => Ok(end),
+        None => session.await,
+    }
 }
 
 fn has_started(task: &Task) -> bool {
     task.status.state >= TaskState::Running || task.status.has_run()
 }
 
-fn check_ports(task: &Task) -> Result<()> {
+fn check_start(task: &Task) -> Result<()> {
+    if task.status.state.is_terminal() && !task.status.has_run() {
+        return Err(not_started(task));
+    }
     if task
         .wait
         .as_ref()
