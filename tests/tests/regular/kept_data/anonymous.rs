@@ -66,6 +66,36 @@ fn a_replica_keeps_the_volume_of_its_image_once_it_has_written_to_it() -> Result
 }
 
 #[test]
+fn a_first_write_that_the_managers_have_missed_is_kept_and_reported() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &["two"])?;
+    build(&hosts[0], 1)?;
+    said(&hosts[0], "node update --availability pause one")?;
+    deploy(&hosts[0], &stack(1, ""))?;
+    said(&hosts[0], "node update --availability active one")?;
+    let dir = hosts[1].shoal(&["volume", "inspect", "-f", "{{.Mountpoint}}", VOLUME])?;
+    hosts[1].power_off()?;
+    hosts[1].write_file(format!("{}/orders", dir.trim()), "42")?;
+    until("the replica to start elsewhere", WAIT_TIMEOUT * 3, || {
+        hosts[0].run_script("shop_db.1", "true")
+    })?;
+
+    hosts[1].start_daemon()?;
+    let one = &hosts[0];
+    let step = format!("shoal volume move {VOLUME} --to one");
+    until("the problem", WAIT_TIMEOUT, || {
+        let status = String::from_utf8(one.shoal_output(&["status"])?.stdout)?;
+        ensure!(status.contains(&step), "{status}");
+        Ok(())
+    })?;
+    said(one, "service scale shop_db=0")?;
+    said(one, step.trim_start_matches("shoal "))?;
+    said(one, "service scale shop_db=1")?;
+    one.wait_content("shop_db.1", "/data/orders", "42")?;
+    finish(hosts)
+}
+
+#[test]
 fn a_removed_container_leaves_its_volume_or_puts_it_in_the_trash() -> Result<()> {
     let host = Host::with_busybox("rm")?;
     for name in ["kept", "removed"] {

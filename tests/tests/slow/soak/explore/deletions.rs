@@ -1,7 +1,7 @@
 //! A random operator restarts, moves, deletes and undeletes a named volume, an image's `VOLUME` and a volume that replicas share.
 //!
 //! Each acknowledged record must be in its volume, as seen by every replica, or in a deleted volume that can be brought back. Only
-//! `volume rm --now` may end that. A round is too short for anything to expire, and its disks have room, so nothing is evicted.
+//! `volume rm --now` and the end of the trash's period may end that. A round's disks have room, so nothing is evicted.
 
 use super::{
     checks::RECOVERY_TIMEOUT,
@@ -46,6 +46,9 @@ enum Step {
     Restart,
     StopAndStart,
     Release,
+    RollBack,
+    Drain,
+    Expire,
     Move,
     Down,
     DownWithVolumes,
@@ -55,10 +58,13 @@ enum Step {
     Undelete,
 }
 
-const WEIGHTED: [Step; 12] = [
+const WEIGHTED: [Step; 15] = [
     Step::Restart,
     Step::StopAndStart,
     Step::Release,
+    Step::RollBack,
+    Step::Drain,
+    Step::Expire,
     Step::Move,
     Step::Down,
     Step::DownWithVolumes,
@@ -158,6 +164,19 @@ impl Deleter<'_> {
                 self.version += 1;
                 self.up()
             }
+            Step::RollBack => {
+                self.must(&format!(
+                    "service update -q --env-add STEP={} {service}",
+                    self.written
+                ))?;
+                self.must(&format!("service rollback -q {service}"))
+            }
+            Step::Drain => {
+                let node = self.node_of(volume)?;
+                self.must(&format!("node update --availability drain {node}"))?;
+                self.must(&format!("node update --availability active {node}"))
+            }
+            Step::Expire => self.expire(),
             Step::Move => self.move_volume(volume),
             Step::Down => self.delete(&[ANONYMOUS], |this| this.must("stack rm --detach=false shop")),
             Step::DownWithVolumes => self.delete(&STORES, |this| {
@@ -214,6 +233,18 @@ impl Deleter<'_> {
         )?;
         client.write_file(format!("{PROJECT}/image/version"), self.version.to_string())?;
         self.must(&format!("up --build -c {PROJECT}/compose.yaml"))
+    }
+
+    /// Shortens the trash's period until the trash is empty. Volumes in use must stay.
+    fn expire(&mut self) -> Result<()> {
+        self.must("cluster update --trash-period 1s")?;
+        until("the trash to be empty", RECOVERY_TIMEOUT, || {
+            let rows = self.testbed.list("volume ls --deleted")?;
+            ensure!(rows.is_empty(), "{rows:?}");
+            Ok(())
+        })?;
+        self.trash.clear();
+        self.must("cluster update --trash-period 168h")
     }
 
     fn move_volume(&self, volume: &str) -> Result<()> {
