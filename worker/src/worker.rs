@@ -468,6 +468,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescri
         data: on_disk.data,
         released_data: on_disk.released,
         evicted_volumes: on_disk.evicted,
+        has_adopted_volumes: false,
         conditions: [].into(),
         filling_service: None,
         user_namespaces: Some(shoal_core::model::UserNamespaceSupport {

@@ -64,6 +64,7 @@ wire_struct!(NodeDescription <=> v1::NodeDescription {
     unlisted_volumes,
     remote_volumes,
     evicted_volumes,
+    has_adopted_volumes,
 } flatten platform: Platform {
     os <=> os,
     arch <=> arch,

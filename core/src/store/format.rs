@@ -62,6 +62,7 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
                 description.unlisted_volumes.clear();
                 description.remote_volumes.clear();
                 description.evicted_volumes.clear();
+                description.has_adopted_volumes = false;
                 for record in description.data.values_mut() {
                     record.owner = None;
                     record.database = None;

@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use shoal_agent_runtime::Runtime;
 use shoal_core::model::{NodeDescription, NodeProblem};
 use shoal_images::image::{Digest, Progress, Reference};
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 use tokio::sync::watch;
 
 /// The disk's current problem, if any, and the background future that maintains the disk.
@@ -37,6 +37,8 @@ pub(crate) struct Storage {
     pub(crate) needs: ClusterNeeds,
     pub(crate) data_jobs: DataJobs,
     pub(crate) room: RoomRequests,
+    /// See `NodeDescription::has_adopted_volumes`.
+    pub(crate) has_adopted_volumes: Arc<AtomicBool>,
 }
 
 impl Storage {
@@ -64,6 +66,7 @@ impl Storage {
             needs: ClusterNeeds::new(Arc::clone(dial), runtime.images().clone()),
             data_jobs: DataJobs::default(),
             room: RoomRequests::default(),
+            has_adopted_volumes: Arc::default(),
             image_server: ImageServer::new(runtime.images().clone(), config.peers.clone()),
             project_files: ProjectFiles::new(runtime.images().clone(), fetcher, config.facts.role.clone()),
         })
@@ -124,8 +127,7 @@ impl Storage {
         let trash = Trash::new(runtime).maintain(self.needs.clone(), self.room.clone());
         let anonymous = AnonymousVolumes::new(runtime).watch();
         let databases = databases::watch(runtime.clone(), Arc::clone(board), description.subscribe());
-        let volumes =
-            crate::data::volumes::watch_volumes(runtime.clone(), self.needs.clone(), description.clone());
+        let volumes = crate::data::volumes::watch_volumes(runtime.clone(), self.clone(), description.clone());
         let all = async move {
             tokio::join!(
                 adoption, paths, files, space, expiry, trash, anonymous, databases, volumes

@@ -7,6 +7,7 @@
 use super::{
     anonymous,
     last_use::LastUse,
+    storage::Storage,
     trash::{Deletion, Trash},
 };
 use crate::data::host_paths::is_local_dir;
@@ -24,6 +25,7 @@ use shoal_core::model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 
@@ -182,20 +184,25 @@ fn is_node_local(volume: &Volume) -> bool {
 /// the scheduler cannot pin its task to this node before then.
 pub(crate) async fn watch_volumes(
     runtime: Runtime,
-    cluster: ClusterNeeds,
+    storage: Storage,
     description: watch::Sender<NodeDescription>,
 ) {
     let mut changes = runtime.volumes().changes();
     let mut needs = NeededVolumes {
-        cluster,
+        cluster: storage.needs,
         names: BTreeSet::new(),
         asked_at: None,
     };
     loop {
         changes.mark_unchanged();
+        // Read this first, so that the report has the adopted volumes.
+        let has_adopted = storage.has_adopted_volumes.load(Ordering::SeqCst);
         match on_disk(&runtime, Some(&mut needs)).await {
             Ok(found) => {
-                description.send_if_modified(|description| found.clone().replace_in(description) != found);
+                description.send_if_modified(|description| {
+                    let had_adopted = replace(&mut description.has_adopted_volumes, has_adopted);
+                    found.clone().replace_in(description) != found || had_adopted != has_adopted
+                });
             }
             Err(error) => tracing::warn!(
                 error = error_chain(&error),

@@ -32,7 +32,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 use std::time::{Duration, Instant};
 
 /// Timeout for asking a manager whether a tag came from a registry. If it expires, the task starts and the
@@ -472,6 +472,11 @@ impl TaskRuntime for NodeRuntime {
         if let Err(error) = self.replica_volumes().adopt((id, task), &declared).await {
             tracing::warn!(container = %id, error = %error_chain(&error), "cannot give an anonymous volume to its replica");
         }
+    }
+
+    fn confirm_adoption(&self) {
+        self.storage.has_adopted_volumes.store(true, Ordering::SeqCst);
+        self.runtime.volumes().notify_change();
     }
 
     async fn layers(&self) -> Vec<ContainerId> {

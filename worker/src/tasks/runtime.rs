@@ -39,6 +39,8 @@ pub trait TaskRuntime: Send + Sync + 'static {
     fn adopt_volumes(&self, _id: &ContainerId, _task: &AssignedTask) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
+    /// Tells the managers that all tasks' volumes have been adopted.
+    fn confirm_adoption(&self) {}
     /// Releases the task's secrets and configs. Call this once the task will not be restarted.
     fn forget_payloads(&self, task: &TaskId);
     /// Returns the health check, shell and stop signal of the task's image, or the defaults if the image is

@@ -156,7 +156,10 @@ impl Scenario {
     /// Finalises the upgrade through the last manager, and checks that what the old release has recorded is still there.
     fn finalize(&mut self) -> Result<()> {
         let output = self.hosts[self.managers - 1].shoal(&FINALIZE)?;
-        ensure!(output.contains("cache on "), "{output}");
+        ensure!(
+            output.contains("cache on ") && !output.contains("not reported"),
+            "{output}"
+        );
         for manager in &self.hosts[..self.managers] {
             let status = upgrade_status(manager)?;
             ensure!(status["Pending"] == false, "{status}");

@@ -250,6 +250,7 @@ impl ValueGen {
                 unlisted_volumes: d.list(Self::number).into_iter().collect(),
                 remote_volumes: d.list(Self::text).into_iter().collect(),
                 evicted_volumes: d.list(|d| (d.text(), d.text())).into_iter().collect(),
+                has_adopted_volumes: d.flag(),
                 released_data: d.list(|d| DataId::mint(&mut d.ids)).into_iter().collect(),
                 conditions: d.conditions(),
                 volume_drivers: d.list(Self::text).into_iter().collect(),

@@ -52,6 +52,13 @@ pub(crate) async fn run(client: &Client) -> Result<()> {
             Vec::from_iter(tied).join(", ")
         );
     }
+    if !response.unreported_nodes.is_empty() {
+        text += &format!(
+            "These nodes have not reported their anonymous volumes yet: {}\n\
+             `shoal volume ls --cluster` lists those that tie a service.\n",
+            list_names(response.unreported_nodes.iter().map(String::as_str))
+        );
+    }
     print(&text)
 }
 

@@ -5,7 +5,9 @@
 
 use super::{holds, identity};
 use crate::{
-    model::{ContainerSpec, MountSource, Node, NodeId, NodeState, Service, Slot, VolumeSlot},
+    model::{
+        ContainerSpec, MountSource, Node, NodeId, NodeState, Service, Slot, Task, TaskState, VolumeSlot,
+    },
     store::{StoreView, format},
 };
 use std::collections::BTreeSet;
@@ -84,15 +86,35 @@ pub fn of_service(view: &StoreView, service: &Service) -> BTreeSet<String> {
 /// Returns the services that an anonymous volume ties to a node, each with that node.
 pub fn tied_services(view: &StoreView) -> impl Iterator<Item = (&Service, &Node)> {
     view.services().filter_map(|service| {
-        let node = view.node(&service.volume_nodes.get(&1)?.node)?;
+        // The replica's node is recorded a moment after that has reported the volume.
+        let mut tasks = view.tasks_of_slot(&service.id, &Slot::Replica(1));
+        let running = tasks.find(|task| task.status.state == TaskState::Running);
+        let recorded = service.volume_nodes.get(&1).map(|found| &found.node);
+        let node = view.node(recorded.or_else(|| running?.node.as_ref())?)?;
         let names = tying(
             view,
             (service, &Slot::Replica(1)),
-            None,
+            Some(&node.id),
             &service.spec.task.container,
         );
         (!names.is_empty()).then_some((&**service, &**node))
     })
+}
+
+/// Returns the nodes that have yet to report whether the tasks that ran `before` the finalisation have written to anonymous volumes.
+pub fn awaited_nodes<'a>(before: &'a StoreView, view: &'a StoreView) -> impl Iterator<Item = &'a Node> {
+    let may_be_tied = |task: &Task| {
+        let service = view.service(&task.service);
+        task.status.state == TaskState::Running
+            && view
+                .task(&task.id)
+                .is_some_and(|now| !now.status.state.is_terminal())
+            && service.is_some_and(|service| is_single(service) && are_kept(view, service, &task.slot))
+    };
+    let tasks = before.tasks().filter(|task| may_be_tied(task));
+    let ids = BTreeSet::from_iter(tasks.filter_map(|task| task.node.as_ref()));
+    let nodes = ids.into_iter().filter_map(|id| view.node(id).map(|node| &**node));
+    nodes.filter(|node| node.description.as_ref().is_none_or(|it| !it.has_adopted_volumes))
 }
 
 /// Returns whether the volume belongs to this slot, whether or not it exists.

@@ -187,6 +187,9 @@ pub struct NodeDescription {
     /// The names of the volumes that the node has recently evicted from its trash, by their ids: up to `MAX_NODE_VOLUMES`.
     #[serde(default)]
     pub evicted_volumes: BTreeMap<String, String>,
+    /// Whether the daemon has seen an upgrade being finalised, and `data` has the anonymous volumes that its tasks had written to.
+    #[serde(default)]
+    pub has_adopted_volumes: bool,
 }
 
 impl NodeDescription {

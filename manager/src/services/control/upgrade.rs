@@ -4,17 +4,17 @@ use super::ControlService;
 use shoal_api::v1;
 use shoal_core::{data::volumes::anonymous, store::format};
 use shoal_core::{
+    model::{Node, NodeState},
     plan::upgrade,
     request::Request,
     store::{ENTRY_VERSION, StoreView},
 };
-use std::{collections::BTreeMap, time::Duration};
-use tokio::time::sleep;
+use std::time::Duration;
+use tokio::time::timeout;
 use tonic::Status;
 
-/// A node takes a moment to examine a volume. The reports count as complete after this long without a new one.
-const ADOPTION_PAUSE: Duration = Duration::from_secs(2);
-const MAX_ADOPTION_PAUSES: usize = 4;
+/// How long the finalisation waits for the nodes to examine their anonymous volumes.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl ControlService {
     pub(super) fn upgrade_status(&self, view: &StoreView) -> v1::UpgradeStatus {
@@ -33,39 +33,39 @@ impl ControlService {
         &self,
         message: v1::FinalizeUpgradeRequest,
     ) -> Result<v1::FinalizeUpgradeResponse, Status> {
-        let previous_entry_format = self.handle.view().version();
+        let before = self.handle.view();
         self.propose(Request::FinalizeUpgrade, &message.request_id)
             .await?;
-        let tied_services = if previous_entry_format < format::KEPT_DATA {
-            self.await_adoption().await
-        } else {
-            BTreeMap::new()
+        let mut response = v1::FinalizeUpgradeResponse {
+            previous_entry_format: before.version(),
+            ..Default::default()
         };
-        Ok(v1::FinalizeUpgradeResponse {
-            tied_services,
-            previous_entry_format,
-            status: Some(self.upgrade_status(&self.handle.view())),
-        })
-    }
-    /// Waits until the nodes have reported the anonymous volumes of their running tasks. Returns the services that these tie
-    /// to a node, with its name.
-    async fn await_adoption(&self) -> BTreeMap<String, String> {
-        let tied = || {
+        if before.version() < format::KEPT_DATA {
+            // The response names the nodes that are too slow.
+            drop(timeout(ADOPTION_TIMEOUT, self.await_adoption(&before)).await);
             let view = self.handle.view();
-            let services = anonymous::tied_services(&view);
-            BTreeMap::from_iter(
-                services.map(|(service, node)| (service.spec.name.clone(), node.name().to_owned())),
-            )
-        };
-        let mut found = tied();
-        // The store does not show which images declare a volume, so the end of the reports can only be assumed.
-        let has_tasks = self.handle.view().tasks().next().is_some();
-        for _ in (0..MAX_ADOPTION_PAUSES).take_while(|_| has_tasks) {
-            sleep(ADOPTION_PAUSE).await;
-            if std::mem::replace(&mut found, tied()) == found {
-                break;
-            }
+            let tied = anonymous::tied_services(&view);
+            response.tied_services = tied
+                .map(|(service, node)| (service.spec.name.clone(), node.name().to_owned()))
+                .collect();
+            let awaited = anonymous::awaited_nodes(&before, &view);
+            response.unreported_nodes = awaited.map(|node| node.name().to_owned()).collect();
         }
-        found
+        response.status = Some(self.upgrade_status(&self.handle.view()));
+        Ok(response)
+    }
+
+    /// Waits until each node that is able to has reported the anonymous volumes of its running tasks.
+    async fn await_adoption(&self, before: &StoreView) {
+        let can_report = |node: &Node| {
+            node.status.state == NodeState::Ready
+                && node
+                    .description
+                    .as_ref()
+                    .is_some_and(|it| it.model_version >= format::KEPT_DATA)
+        };
+        let is_pending = |view: StoreView| anonymous::awaited_nodes(before, &view).any(can_report);
+        let mut applied = self.handle.applied();
+        while is_pending(self.handle.view()) && applied.changed().await.is_ok() {}
     }
 }

@@ -61,10 +61,15 @@ impl<R: TaskRuntime> Supervisor<R> {
 
     /// Gives the anonymous volumes of these tasks' containers to their replicas, which keep them since an upgrade was finalised.
     pub(super) async fn adopt_volumes(&self, ids: &[TaskId]) {
-        for task in ids.iter().filter_map(|id| self.set.tasks.get(id)) {
+        let tasks = ids.iter().filter_map(|id| self.set.tasks.get(id));
+        let tasks = Vec::from_iter(tasks.filter(|task| task.keeps_anonymous_volumes));
+        for task in &tasks {
             if let Some(posted) = self.shared.board.get(&task.id) {
                 self.shared.runtime.adopt_volumes(&posted.container, task).await;
             }
+        }
+        if !tasks.is_empty() {
+            self.shared.runtime.confirm_adoption();
         }
     }
 
