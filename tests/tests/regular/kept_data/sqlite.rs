@@ -61,6 +61,31 @@ fn the_logs_lie_beside_the_file_unless_a_container_has_them() -> Result<()> {
 }
 
 #[test]
+fn a_container_of_the_previous_release_keeps_its_log() -> Result<()> {
+    let mut host = Host::with_busybox("sqlite-upgrade")?;
+    host.write_file("/srv/app.db", HEADER)?;
+    said(
+        &host,
+        "run -d --name db --network=none -v /srv/app.db:/a.db busybox:1 sleep 100000",
+    )?;
+    host.run_script("db", "printf commits > /a.db-wal")?;
+    let records = host.run(
+        "find",
+        &format!("{} -name sqlite-logs", host.state_dir().display()),
+    )?;
+    host.run("rm", &format!("-r {}", records.trim()))?;
+    host.restart_daemon()?;
+    until("the record", WAIT_TIMEOUT, || {
+        ensure!(host.run("ls", records.trim())?.trim().len() == 64);
+        Ok(())
+    })?;
+    said(&host, "rm -f db")?;
+    let log = until("the log", WAIT_TIMEOUT, || host.read_file("/srv/app.db-wal"))?;
+    ensure!(log == "commits", "{log}");
+    host.finish()
+}
+
+#[test]
 fn a_database_that_another_program_has_open_is_refused() -> Result<()> {
     let host = Host::with_busybox("sqlite-open")?;
     host.write_file("/srv/app.db", HEADER)?;
