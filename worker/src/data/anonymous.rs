@@ -27,7 +27,7 @@ const PAUSE_FACTOR: u32 = 50;
 /// The time that filling a volume from an image may have taken, if its container's start is unknown.
 const MAX_FILL_TIME: Duration = Duration::from_secs(600);
 
-/// Serialises the decisions about replicas' volumes.
+/// Serialises the decisions about replicas' volumes. Take it before looking at a volume, since its holder may delete that.
 static DECISIONS: Mutex<()> = Mutex::const_new(());
 
 /// A handle to the node's anonymous volumes. All state is on disk.
@@ -118,13 +118,13 @@ impl AnonymousVolumes {
             let Some(new) = volume.replica_volume.clone() else {
                 continue;
             };
+            let _guard = DECISIONS.lock().await;
             let [old_dir, new_dir] = [&volume.name, &new].map(|name| self.runtime.volumes().directory(name));
             let is_interrupted =
                 !old_dir.exists() && new_dir.exists() && self.runtime.volumes_of(id).contains(&volume.name);
             if !is_interrupted && (!old_dir.exists() || new_dir.exists()) {
                 continue;
             }
-            let _guard = DECISIONS.lock().await;
             let is_unwritten =
                 !is_interrupted && !self.is_written(&volume.name, self.start_of(id).await).await;
             self.runtime.rename_volume(&volume.name, &new).await?;
@@ -217,11 +217,11 @@ impl AnonymousVolumes {
 
     /// Frees the name, unless the task is to get the volume that has it.
     async fn vacate(&self, name: &str, task: &AssignedTask) -> io::Result<()> {
+        let _guard = DECISIONS.lock().await;
         let dir = self.runtime.volumes().directory(name);
         if !dir.exists() {
             return Ok(());
         }
-        let _guard = DECISIONS.lock().await;
         let used = LastUse::read(&dir).unwrap_or_default();
         let generations = used
             .generation
