@@ -28,6 +28,16 @@ const MARKERS: [&str; 10] = [
     "COCKROACHDB_VERSION",
 ];
 
+pub const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
+
+/// The number of a SQLite file's first bytes that show whether it has a write-ahead log. The last of them is 2 if so.
+pub const SQLITE_PROBE_BYTES: usize = 19;
+
+/// Returns whether a file that starts so is a SQLite database whose newest commits may be in another file.
+pub fn has_write_ahead_log(start: &[u8]) -> bool {
+    start.starts_with(SQLITE_HEADER) && start.get(SQLITE_PROBE_BYTES - 1) == Some(&2)
+}
+
 /// Returns whether an entry of this name shows that its folder belongs to a database server.
 pub fn is_marker(file_name: &str) -> bool {
     MARKERS.contains(&file_name)

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 use shoal_core::{
-    data::host_paths,
+    data::{host_paths, volumes::databases},
     model::{DataName, NodeId, PROJECT_FILES_LABEL},
     store::{StoreView, format},
 };
@@ -71,7 +71,7 @@ impl ProjectFiles {
         Self { paths, data_folders }
     }
 
-    /// Archives the paths in `dir`. Returns them, and a warning for each that is left out. Blocks.
+    /// Archives the paths in `dir`. Returns them, and a warning for each that is left out or incomplete. Blocks.
     pub(super) fn save(&self, dir: &Path) -> (Vec<SavedPath>, Vec<String>) {
         let mut saved = Vec::<SavedPath>::new();
         let mut warnings = Vec::new();
@@ -86,6 +86,7 @@ impl ProjectFiles {
                 Ok(bytes) => {
                     entry.bytes = bytes;
                     saved.push(entry);
+                    warnings.extend(missing_log(path));
                 }
                 Err(error) => {
                     drop(fs::remove_file(entry.archive(dir)));
@@ -125,6 +126,19 @@ impl ProjectFiles {
         builder.into_inner()?.flush()?;
         Ok(fs::metadata(archive)?.len())
     }
+}
+
+/// Returns a warning for a SQLite database that is mounted alone, since its container has its write-ahead log.
+fn missing_log(path: &Path) -> Option<String> {
+    let mut start = [0; databases::SQLITE_PROBE_BYTES];
+    let mut file = path.is_file().then(|| File::open(path))?.ok()?;
+    file.read_exact(&mut start).ok()?;
+    databases::has_write_ahead_log(&start).then(|| {
+        format!(
+            "the backup lacks the newest commits of the SQLite database {}; move it into a folder, and mount that folder",
+            path.display()
+        )
+    })
 }
 
 fn append(
@@ -175,6 +189,24 @@ impl SavedPath {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_database_without_its_log_is_saved_with_a_warning() {
+        let dir = tempfile::tempdir().unwrap();
+        let [logged, plain] = ["logged.db", "plain.db"].map(|name| dir.path().join(name));
+        fs::write(&logged, "SQLite format 3\0\x10\0\x02\x02").unwrap();
+        fs::write(&plain, "SQLite format 3\0\x10\0\x01\x01").unwrap();
+        let files = ProjectFiles {
+            paths: [logged, plain].into(),
+            ..ProjectFiles::default()
+        };
+        let (saved, warnings) = files.save(dir.path());
+        assert_eq!(saved.len(), 2);
+        assert!(
+            matches!(warnings.as_slice(), [only] if only.contains("logged.db")),
+            "{warnings:?}"
+        );
+    }
 
     #[test]
     fn missing_files_come_back_without_their_data_folders() {

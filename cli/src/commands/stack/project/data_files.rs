@@ -6,6 +6,7 @@
 use super::binds::{BindPlan, Cluster, PathKind, Project};
 use crate::failure::hinted;
 use anyhow::Result;
+use shoal_core::data::volumes::databases::{SQLITE_HEADER, SQLITE_PROBE_BYTES, has_write_ahead_log};
 use shoal_core::model::{MountSource, StackSpec};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,11 +14,6 @@ use std::{
     io::Read,
     path::Path,
 };
-
-const SQLITE_HEADER: &str = "SQLite format 3\0";
-/// The byte of that header which is `WAL_VERSION` if the database has a write-ahead log.
-const WRITE_VERSION_OFFSET: usize = 18;
-const WAL_VERSION: u8 = 2;
 
 const KEEPERS: [&str; 4] = [".gitignore", ".gitkeep", ".keep", ".DS_Store"];
 const DATA_EXTENSIONS: [&str; 4] = ["db", "log", "sqlite", "sqlite3"];
@@ -60,8 +56,7 @@ pub(super) fn check_uploads(project: &Project, plans: &BTreeMap<String, BindPlan
     for path in &project.data_files {
         let start = first_bytes(Path::new(path)).unwrap_or_default();
         if matches!(plans.get(path), Some(BindPlan::Volume { root }) if root == path)
-            && start.starts_with(SQLITE_HEADER.as_bytes())
-            && start.get(WRITE_VERSION_OFFSET) == Some(&WAL_VERSION)
+            && has_write_ahead_log(&start)
         {
             let message = format!(
                 "{} is a SQLite database with a write-ahead log, which cannot be uploaded as a single file",
@@ -87,14 +82,14 @@ fn is_blank(path: &Path) -> bool {
 
 fn first_bytes(path: &Path) -> Option<Vec<u8>> {
     let mut start = Vec::new();
-    let mut file = File::open(path).ok()?.take(WRITE_VERSION_OFFSET as u64 + 1);
+    let mut file = File::open(path).ok()?.take(SQLITE_PROBE_BYTES as u64);
     file.read_to_end(&mut start).ok().map(|_| start)
 }
 
 /// Returns whether the file is a placeholder for the application to fill, a database or a log.
 fn looks_written(path: &Path) -> bool {
     is_blank(path)
-        || first_bytes(path).is_some_and(|start| start.starts_with(SQLITE_HEADER.as_bytes()))
+        || first_bytes(path).is_some_and(|start| start.starts_with(SQLITE_HEADER))
         || path.file_name().is_some_and(|name| name == "acme.json")
         || path
             .extension()
