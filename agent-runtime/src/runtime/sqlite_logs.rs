@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use shoal_images::content::sync_directory;
 use shoal_images::error_chain;
 use shoal_run_dir::layout;
+use tokio::sync::MutexGuard;
 
 use crate::container::id::ContainerId;
 use crate::container::mount::{Mount, MountKind};
@@ -51,7 +52,9 @@ impl Runtime {
     /// # Errors
     /// Fails if another program has put a log there, or on a disk error.
     pub async fn copy_logs_out(&self, id: &ContainerId) -> io::Result<()> {
-        let _guard = self.inner.sqlite_logs.lock().await;
+        let Some(_guard) = self.lock_if_holder(id).await else {
+            return Ok(());
+        };
         let Some(mut holder) = self.remove_copies(id).await? else {
             return Ok(());
         };
@@ -74,7 +77,9 @@ impl Runtime {
     /// # Errors
     /// Fails on a disk error.
     pub async fn remove_log_copies(&self, id: &ContainerId) -> io::Result<()> {
-        let _guard = self.inner.sqlite_logs.lock().await;
+        let Some(_guard) = self.lock_if_holder(id).await else {
+            return Ok(());
+        };
         self.remove_copies(id).await.map(drop)
     }
 
@@ -124,10 +129,9 @@ impl Runtime {
 
     /// Moves the logs out of a container that has ended. Idempotent.
     pub(super) async fn move_logs_out(&self, id: &ContainerId) -> io::Result<()> {
-        if !self.holder_path(id).exists() {
+        let Some(_guard) = self.lock_if_holder(id).await else {
             return Ok(());
-        }
-        let _guard = self.inner.sqlite_logs.lock().await;
+        };
         self.collect(id).await
     }
 
@@ -158,6 +162,16 @@ impl Runtime {
         }
     }
 
+    /// Takes the lock only for a container that has logs, so that the others never wait while a large database is read.
+    async fn lock_if_holder(&self, id: &ContainerId) -> Option<MutexGuard<'_, ()>> {
+        if self.holder_path(id).exists() {
+            Some(self.inner.sqlite_logs.lock().await)
+        } else {
+            None
+        }
+    }
+
+    /// Collects the logs of these mounts' files from the containers that have ended.
     async fn collect_for(&self, mounts: &[Mount]) -> io::Result<()> {
         let is_same = |one: &Mount, other: &Mount| {
             one.source == other.source && volumes::subpath(one) == volumes::subpath(other)
@@ -175,6 +189,7 @@ impl Runtime {
         Ok(())
     }
 
+    /// Moves an ended container's logs beside their sources, and removes its record. The caller has the lock.
     async fn collect(&self, id: &ContainerId) -> io::Result<()> {
         let Some(holder) = self.remove_copies(id).await? else {
             return Ok(());
@@ -194,7 +209,7 @@ impl Runtime {
         self.write_holder(id, None).await
     }
 
-    /// Returns the container's record, if it has one.
+    /// Removes a backup's copies of the logs. Returns the container's record, if it has one.
     async fn remove_copies(&self, id: &ContainerId) -> io::Result<Option<Holder>> {
         let mut holder = self.read_holder(id).await?;
         if let Some(holder) = holder.as_mut().filter(|holder| holder.has_copies) {
@@ -232,6 +247,7 @@ impl Runtime {
             opened => opened.map_err(io::Error::other)?,
         };
         unblock(move || {
+            // Capture all of it, because it holds the lock of the mounted layer.
             let root = root;
             for (mount, _, outside) in files {
                 let Some(inside) = DatabaseFile::in_root(&root.directory, &mount.target)? else {

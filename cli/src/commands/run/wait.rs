@@ -19,6 +19,8 @@ use tokio::time::Instant;
 /// Docker's exit codes for a program that cannot be executed or found.
 const NOT_EXECUTABLE: i32 = 126;
 const NOT_FOUND: i32 = 127;
+
+/// The exit code of a process that got SIGKILL.
 const KILLED: i32 = 137;
 
 /// Waits until the container's task is ready for the client to attach, and returns its ID. Tasks with a
