@@ -25,6 +25,10 @@ const SIZE_FILE: &str = "deleted-size";
 
 const SHORT_DISK: &str = "the disk of its node is short of space";
 
+/// Held from the writing of a note until its directory has moved. Two deletions of one volume would otherwise leave the id of one
+/// in the directory that is named after the other.
+static MOVING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// A handle to the node's trash. All state is on disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Trash {
@@ -183,6 +187,10 @@ impl Trash {
         let note = self.describe(name, volume.as_ref()).await;
         let dir = volumes.directory(name);
         let id = note.id.clone();
+        let _turn = MOVING.lock().await;
+        if let Err(error @ VolumeError::NotFound { .. }) = volumes.inspect(name).await {
+            return Err(error);
+        }
         let noted = tokio::task::spawn_blocking(move || write_note(&dir, &note)).await;
         let moved = match noted.or(Err(VolumeError::Stopped))? {
             Ok(()) => volumes.move_to_trash(name, &id).await,

@@ -117,3 +117,29 @@ fn a_removed_container_leaves_its_volume_or_puts_it_in_the_trash() -> Result<()>
     ensure!(super::on_volume(&host, &text(&row, "Name"), "ls /data")? == "removed\n");
     host.finish()
 }
+
+#[test]
+fn a_volume_that_two_commands_delete_at_once_can_be_brought_back() -> Result<()> {
+    let host = Host::with_busybox("twice")?;
+    let names = Vec::from_iter((0..10).map(|number| format!("v{number}")));
+    let mounts = String::from_iter(names.iter().map(|name| format!("-v {name}:/data/{name} ")));
+    let files = String::from_iter(names.iter().map(|name| format!("/data/{name}/file ")));
+    said(
+        &host,
+        &format!("run --rm --network=none {mounts} busybox:1 touch {files}"),
+    )?;
+    let remove = || {
+        host.shoal_command(&["volume", "rm", "--force"])
+            .args(&names)
+            .spawn()
+    };
+    for mut command in [remove()?, remove()?] {
+        command.wait()?;
+    }
+    let rows = deleted(&host)?;
+    ensure!(rows.len() == names.len(), "{rows:?}");
+    for row in rows {
+        said(&host, &format!("volume undelete {}", text(&row, "ID")))?;
+    }
+    host.finish()
+}
