@@ -32,7 +32,7 @@ const REDACTED: [&str; 14] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 34] = [
+const FILES: [&str; 35] = [
     "access",
     "addresses",
     "alerts",
@@ -59,6 +59,7 @@ const FILES: [&str; 34] = [
     "payloads",
     "problems",
     "raft",
+    "review",
     "routing",
     "storage",
     "streams",

@@ -15,6 +15,7 @@ pub mod identity;
 pub mod limits;
 pub mod logs;
 mod redact;
+pub mod review;
 pub mod storage;
 pub mod stubs;
 pub mod usage;

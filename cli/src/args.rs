@@ -21,6 +21,8 @@ use std::ffi::OsString;
 pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) host: HostArgs,
+    #[command(flatten)]
+    pub(crate) journal: crate::journal::JournalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
 }

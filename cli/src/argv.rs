@@ -19,24 +19,34 @@ pub(crate) fn insert_separator(args: impl IntoIterator<Item = OsString>) -> Vec<
     args
 }
 
-/// Moves `--to TARGET` before the command, unless that has a flag of this name.
-pub(crate) fn hoist_target(mut args: Vec<OsString>) -> Vec<OsString> {
-    let is_flag = |it: &OsString| it == "--to" || it.as_encoded_bytes().starts_with(b"--to=");
-    let Some(index) = args.iter().position(is_flag) else {
-        return args;
-    };
-    let is_unknown = |error: clap::Error| {
-        error.kind() == clap::error::ErrorKind::UnknownArgument
-            && error
-                .get(clap::error::ContextKind::InvalidArg)
-                .is_some_and(|it| it.to_string() == "--to")
-    };
-    if Arguments::command()
-        .try_get_matches_from(insert_separator(args[..=index].to_vec()))
-        .is_err_and(is_unknown)
-    {
-        let end = args.len().min(index + if args[index] == "--to" { 2 } else { 1 });
-        args[1..end].rotate_right(end - index);
+/// The flags of `shoal` itself that may also follow the command, and whether each has a value.
+const GLOBAL_FLAGS: [(&str, bool); 3] = [("--to", true), ("--report", true), ("--accept-loss", false)];
+
+/// Moves the global flags before the command, unless that has a flag of the same name.
+pub(crate) fn hoist_global_flags(mut args: Vec<OsString>) -> Vec<OsString> {
+    for index in 1..args.len() {
+        let name = args[index].as_encoded_bytes().split(|byte| *byte == b'=').next();
+        let Some((flag, has_value)) = GLOBAL_FLAGS
+            .into_iter()
+            .find(|(flag, _)| name == Some(flag.as_bytes()))
+        else {
+            continue;
+        };
+        let is_unknown = |error: clap::Error| {
+            error.kind() == clap::error::ErrorKind::UnknownArgument
+                && error
+                    .get(clap::error::ContextKind::InvalidArg)
+                    .is_some_and(|name| name.to_string() == flag)
+        };
+        if Arguments::command()
+            .try_get_matches_from(insert_separator(args[..=index].to_vec()))
+            .is_err_and(is_unknown)
+        {
+            let end = args
+                .len()
+                .min(index + if has_value && args[index] == flag { 2 } else { 1 });
+            args[1..end].rotate_right(end - index);
+        }
     }
     args
 }
@@ -133,6 +143,10 @@ mod tests {
     fn a_target_moves_unless_the_flag_belongs_to_another() {
         for (line, expected) in [
             ("shoal up -d --to prod", "shoal --to prod up -d"),
+            (
+                "shoal service update web --accept-loss --report r --to prod",
+                "shoal --to prod --report r --accept-loss service update web",
+            ),
             ("shoal exec --to=prod web sh", "shoal --to=prod exec web sh"),
             ("shoal exec web mail --to me", "shoal exec web mail --to me"),
             (
@@ -141,7 +155,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                hoist_target(line.split(' ').map(Into::into).collect()),
+                hoist_global_flags(line.split(' ').map(Into::into).collect()),
                 Vec::from_iter(expected.split(' '))
             );
         }

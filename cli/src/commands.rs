@@ -153,9 +153,22 @@ pub(crate) fn request_id() -> String {
     shoal_core::model::RequestId::mint_at(&mut ids, now()).to_string()
 }
 
-pub(crate) async fn run(Arguments { host, mut command }: Arguments) -> Result<()> {
-    let client = Box::pin(short_names::resolve(host, &mut command)).await?;
-    Box::pin(dispatch(client, command)).await
+pub(crate) async fn run(
+    Arguments {
+        host,
+        journal,
+        mut command,
+    }: Arguments,
+) -> Result<()> {
+    let report = journal.open()?;
+    let result = async {
+        let client = Box::pin(short_names::resolve(host, &mut command)).await?;
+        Box::pin(dispatch(client, command)).await
+    };
+    // A command that has failed may have changed something too.
+    let result = Box::pin(result).await;
+    let saved = report.save();
+    result.and(saved)
 }
 
 async fn dispatch(client: Client, command: Command) -> Result<()> {
@@ -200,8 +213,8 @@ async fn dispatch(client: Client, command: Command) -> Result<()> {
         Command::Logs(args) => logs::run(&client, args).await,
         Command::Events(args) => events::run(&client, args).await,
         Command::Kill(args) => kill::run(&client, args).await,
-        Command::Pause(args) => pause::pause(&client, args).await,
-        Command::Unpause(args) => pause::unpause(&client, args).await,
+        Command::Pause(args) => pause::set_paused(&client, args, true).await,
+        Command::Unpause(args) => pause::set_paused(&client, args, false).await,
         Command::Top(args) => top::run(&client, args).await,
         Command::Stats(args) => stats::run(&client, args).await,
         Command::Cp(args) => Box::pin(cp::run(&client, args)).await,

@@ -5,6 +5,7 @@
 //! certificate; TCP uses mutual TLS, or the token in `SHOAL_TOKEN`.
 
 pub(crate) mod dev_dirs;
+mod gate;
 pub(crate) mod hold_notice;
 pub(crate) mod local;
 pub(crate) mod project;
@@ -19,6 +20,7 @@ use crate::{
     failure::{hinted, usage},
 };
 use anyhow::Result;
+use gate::Gated;
 use remote::Remote;
 use shoal_api::{
     access::FIRST_TRY,
@@ -268,8 +270,11 @@ fn mark_first_try(mut request: Request<Body>) -> Request<Body> {
     request
 }
 
-/// The channel type of all gRPC clients.
-type ClientChannel = SlowNotice<Transport>;
+/// The channel of the calls to one node.
+type NodeChannel = SlowNotice<Transport>;
+
+/// The channel of all other calls.
+type ClientChannel = Gated;
 
 /// A command's connection to a daemon.
 #[derive(Clone, Debug)]
@@ -329,7 +334,10 @@ impl Connection {
             }
         };
         Ok(Self {
-            channel: SlowNotice::new(transport, daemon),
+            channel: Gated {
+                inner: SlowNotice::new(transport, daemon),
+                is_local: matches!(host, Host::Socket(_)),
+            },
             node: None,
             is_remote: !matches!(host, Host::Socket(_)),
         })
@@ -338,6 +346,18 @@ impl Connection {
     /// Returns whether the daemon may be on a different machine than this client.
     pub(crate) fn is_remote(&self) -> bool {
         self.is_remote
+    }
+
+    /// Returns whether this is the cluster of `dev up`.
+    pub(crate) async fn is_dev(&self) -> Result<bool> {
+        if self.is_remote {
+            return Ok(false);
+        }
+        let status = self.bootstrap().status(shoal_api::v1::StatusRequest {}).await;
+        Ok(status
+            .map_err(crate::response::rpc_error)?
+            .get_ref()
+            .runs_development_cluster())
     }
 
     /// Returns the name of the target node, or `self`.
@@ -448,8 +468,8 @@ impl Connection {
         ImagesClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    pub(crate) fn local(&self) -> LocalClient<ClientChannel> {
-        LocalClient::new(self.channel.clone().for_node(self.node.clone()))
+    pub(crate) fn local(&self) -> LocalClient<NodeChannel> {
+        LocalClient::new(self.channel.inner.clone().for_node(self.node.clone()))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 

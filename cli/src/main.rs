@@ -16,6 +16,7 @@ mod docker_config;
 mod failure;
 mod filter;
 mod input;
+mod journal;
 mod output;
 mod progress;
 mod registry_login;
@@ -36,7 +37,7 @@ fn main() -> ExitCode {
         Ok(true) => return ExitCode::SUCCESS,
         Err(error) => return finish(Err(error)),
     }
-    let words = argv::insert_separator(argv::hoist_target(std::env::args_os().collect()));
+    let words = argv::insert_separator(argv::hoist_global_flags(std::env::args_os().collect()));
     let matches = args::groups::command().try_get_matches_from(words);
     let arguments = match matches.and_then(|mut it| args::Arguments::from_arg_matches_mut(&mut it)) {
         Ok(arguments) => arguments,

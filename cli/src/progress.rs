@@ -84,7 +84,7 @@ impl Progress {
             }
             WatchEvent::Task(task) => {
                 if let Some(watched) = self.services.get_mut(task.service.as_str())
-                    && !watched.is_scheduled()
+                    && !watched.runs_on_request()
                 {
                     // Do not count failed tasks from the initial snapshot: their cause may have been fixed
                     // long ago.

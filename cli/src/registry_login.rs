@@ -38,6 +38,20 @@ pub(crate) fn for_image(image: &str) -> Option<v1::RegistryLogin> {
     })
 }
 
+/// Returns the credentials for the registries of these services.
+pub(crate) fn for_services<'a>(
+    services: impl Iterator<Item = &'a ServiceSpec>,
+) -> Result<Vec<v1::RegistryLogin>> {
+    let images = services
+        .flat_map(|spec| spec.task.container.images())
+        .filter(|(image, _)| !is_project_image(image));
+    let registries = BTreeSet::from_iter(images.map(|(image, _)| image_registry(image)));
+    registries
+        .into_iter()
+        .filter_map(|registry| find(registry).transpose())
+        .collect()
+}
+
 /// Stores the credentials for the registries of these services in the cluster, so that nodes can pull their images.
 pub(crate) async fn send_to_cluster<'a>(
     connection: &Connection,

@@ -37,6 +37,15 @@ pub(crate) fn rpc_error(status: tonic::Status) -> Error {
         );
     }
     let details = error_details(&status);
+    // The gate has shown these findings, and has asked if it could.
+    let losses = details
+        .findings
+        .iter()
+        .filter(|finding| finding.level() == v1::FindingLevel::Loss);
+    match Vec::from_iter(losses.cloned()).as_slice() {
+        [] => {}
+        losses => return crate::journal::refusal(losses),
+    }
     let mut message = String::new();
     if !details.field.is_empty() {
         message.push_str(&format!("{}: ", one_line(&details.field)));

@@ -83,7 +83,7 @@ pub use project::{
 pub use resources::{CpuNanos, Resources};
 pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
 pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox, UserNamespace, UserNamespaceSupport};
-pub use services::lifecycle::{ContainerLifecycle, ServiceLifecycle};
+pub use services::lifecycle::{ContainerLifecycle, PendingAction, PendingChange, ServiceLifecycle};
 pub use services::outcome::{Completion, Outcome, RollbackOrigin, UsedData};
 pub use services::service::{
     Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,
@@ -94,6 +94,7 @@ pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,
 };
 pub use stacks::maintenance::{MAX_PAGE_BYTES, Maintenance};
+pub use stacks::memory::{MAX_ORIGIN_ITEMS, ProjectOrigin, StackMemory};
 pub use standalone::{
     LiveLimits, StandaloneSpec, StopOptions, anonymous_volume, is_anonymous_volume_of, uses_volume,
 };

@@ -5,6 +5,7 @@
 //! name or an unambiguous id prefix. A payload is a secret or a config. Image digests are resolved before a
 //! request gets here.
 
+pub(crate) mod advice;
 mod affinity_conflicts;
 mod alert;
 mod as_node;
@@ -21,14 +22,17 @@ pub(crate) mod endpoint;
 mod floating;
 mod hook;
 mod implicit;
-mod lifecycle;
+mod intent;
+pub(crate) mod lifecycle;
 pub mod limits;
 mod maintenance;
 mod manager;
+mod memory;
 mod migration;
 mod mirror;
 mod network;
 mod node;
+pub mod ordered;
 mod pause;
 mod payload;
 mod previous_spec;
@@ -85,7 +89,7 @@ pub use response::{Response, StackAction, StackChange, StackNetworkChange, Stack
 pub use routing::RoutingChange;
 use service::ServiceUpdate;
 pub use service_run::{RunOptions, RunSource};
-pub use stack::DeployOptions;
+pub use stack::{DeployOptions, DownOptions, ProjectClaim};
 use transaction::Transaction;
 pub use trust::{MAX_APPROVED_IMAGES, TrustChange};
 pub use user::UserChange;
@@ -144,6 +148,8 @@ pub enum Request {
         references: Vec<String>,
         change: ServiceChange,
     },
+    /// Carries out the pending stops and restarts whose turn has come.
+    ContinueChanges,
     /// Creates a standalone container, and starts it unless the spec's replica count is 0.
     CreateContainer {
         spec: ServiceSpec,
@@ -176,6 +182,11 @@ pub enum Request {
     },
     RemoveStack {
         reference: String,
+    },
+    /// Removes a project's stack or some of its services, and then its volumes. The stack need not exist.
+    TakeDown {
+        stack: String,
+        options: DownOptions,
     },
     CreateNetwork {
         spec: NetworkSpec,
@@ -287,7 +298,7 @@ pub enum Request {
         /// Whether this is the cluster of `shoal dev up`, which uses plain volumes instead.
         is_development: bool,
     },
-    /// A request that is refused if the gate does not admit its effects. It must be the outermost one.
+    /// A request that is reviewed, and refused if the gate does not admit its findings. It must be the outermost one.
     Gated {
         gate: Gate,
         request: Box<Request>,
@@ -341,10 +352,28 @@ pub struct RequestContext<'a> {
     pub version: u32,
 }
 
+impl<'a> RequestContext<'a> {
+    /// Returns the context of a plan that is not proposed.
+    pub fn for_dry_run(view: &StoreView, ids: &'a mut IdGen, wall: WallTime) -> Self {
+        Self {
+            ids,
+            now: view.now(),
+            // Only the leader's planner knows which released addresses the nodes have stopped using.
+            table_progress: TableProgress::default(),
+            wall,
+            // The leader raises an older store before it plans a request.
+            version: view.version().max(format::PREVIOUS_RELEASE),
+        }
+    }
+}
+
 impl Request {
     /// Returns whether the request is planned and stored in the newest format. That includes `cluster init` on a node
     /// that has an implicit cluster from an older release, because new clusters start with the newest format.
     pub fn finalizes_upgrade(&self) -> bool {
+        if let Self::Gated { request, .. } = self {
+            return request.finalizes_upgrade();
+        }
         matches!(
             self,
             Self::FinalizeUpgrade
@@ -353,16 +382,6 @@ impl Request {
                     ..
                 }
         )
-    }
-
-    fn is_rollback(&self) -> bool {
-        match self {
-            Self::RollbackService { .. } | Self::RestorePreviousSpec { .. } | Self::RollbackStack { .. } => {
-                true
-            }
-            Self::AsUser { request, .. } => request.is_rollback(),
-            _ => false,
-        }
     }
 
     /// Returns whether quotas bind the request, as they do an operator and the autoscaler.
@@ -377,13 +396,20 @@ impl Request {
     /// Returns whether the request only removes tasks, whose files may be what has filled a disk.
     pub fn frees_space(&self) -> bool {
         match self {
-            Self::RemoveService { .. } | Self::RemoveStack { .. } => true,
+            Self::RemoveService { .. }
+            | Self::RemoveStack { .. }
+            | Self::TakeDown { .. }
+            | Self::ContinueChanges => true,
             Self::ChangeContainer { change, .. } => {
                 matches!(change, ContainerChange::Stop(_) | ContainerChange::Remove { .. })
             }
-            Self::ChangeServices { change, .. } => matches!(change, ServiceChange::Stop(_)),
+            Self::ChangeServices { change, .. } => {
+                matches!(change, ServiceChange::Stop(_) | ServiceChange::StopInOrder(_))
+            }
             Self::ScaleServices { scales } => scales.iter().all(|(_, replicas)| *replicas == 0),
-            Self::AsNode { request, .. } | Self::AsUser { request, .. } => request.frees_space(),
+            Self::AsNode { request, .. } | Self::AsUser { request, .. } | Self::Gated { request, .. } => {
+                request.frees_space()
+            }
             _ => false,
         }
     }
@@ -396,8 +422,8 @@ pub fn plan(
     ctx: &mut RequestContext<'_>,
 ) -> Result<(Vec<Change>, Response), Rejection> {
     let (gate, request) = match request {
-        Request::Gated { gate, request } => (gate, &**request),
-        _ => (&Gate::default(), request),
+        Request::Gated { gate, request } => (Some(gate), &**request),
+        _ => (None, request),
     };
     cluster_backup::check_hold(view, request)?;
     let mut tx = Transaction::new(view, ctx);
@@ -405,13 +431,17 @@ pub fn plan(
     volume_owners::record(&mut tx)?;
     automation::wake_for_sidecars(&mut tx);
     lifecycle::finish_scaling(&mut tx);
+    ordered::supersede(&mut tx, request, &response);
+    memory::record(&mut tx);
+    automation::release_awaited_jobs(&mut tx);
     ended_backups::record(&mut tx);
     data_secrets::record(&mut tx);
     let version = tx.version;
     let after = tx.view.clone();
+    let findings = std::mem::take(&mut tx.findings);
     let changes = tx.finish();
     format::check(&changes, version)?;
-    if let Some(known) = gate.client_format {
+    if let Some(known) = gate.and_then(|gate| gate.client_format) {
         format::check_client(view, &changes, known)?;
     }
     privileges::check(view, &changes)?;
@@ -432,25 +462,15 @@ pub fn plan(
         .with_hint("split it into smaller requests"));
     }
     stack::complete_report(&mut response, view, &after);
-    let stack = match &response {
-        Response::Stack { id, .. } => after.stack(id),
-        _ => None,
-    };
-    let transition = Transition {
-        before: view,
-        after: &after,
-        changes: &changes,
-        stack: stack.map(AsRef::as_ref),
-        is_rollback: request.is_rollback(),
-    };
+    let transition = Transition::new(view, &after, &changes, request.intent());
     let over_quota = quotas::check(&transition, request.is_bound_by_quotas())?;
-    if let Response::Service { findings, .. } | Response::Stack { findings, .. } = &mut response {
-        findings.extend(transition.findings().into_iter().chain(over_quota));
-        gate.check(findings)?;
-    } else if let Response::Scaled { findings, .. } = &mut response {
-        findings.extend(transition.findings_of_scaling().into_iter().chain(over_quota));
-    }
-    Ok((changes, response))
+    let Some(gate) = gate else {
+        return Ok((changes, response));
+    };
+    let review = transition.review(findings.into_iter().chain(over_quota));
+    gate.check(&review.findings)?;
+    let response = Box::new(response);
+    Ok((changes, Response::Reviewed { response, review }))
 }
 
 fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Rejection> {
@@ -485,6 +505,8 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::ChangeServices { references, change } => lifecycle::change(tx, references, change),
         Request::RollbackStack { reference, to, prune } => stack::roll_back(tx, reference, *to, *prune),
         Request::RemoveStack { reference } => stack::remove(tx, reference),
+        Request::TakeDown { stack, options } => stack::take_down(tx, stack, options),
+        Request::ContinueChanges => Ok(ordered::advance(tx)),
         Request::CreateNetwork { spec } => network::create(tx, spec),
         Request::RemoveNetwork { reference } => network::remove(tx, reference),
         Request::CreatePayload { spec, content } => payload::create(tx, spec, content),
@@ -542,10 +564,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
             probes,
             is_development,
         } => mirror::deploy(tx, request, sizes, probes, *is_development),
-        Request::Gated { .. } => Err(Rejection::new(
-            RejectionCode::Invalid,
-            "a gate must enclose the whole request",
-        )),
+        Request::Gated { .. } => Err(misplaced_gate()),
         Request::ChangeRouting(change) => routing::change(tx, change),
         Request::ChangeAutomation(change) => automation::change(tx, change),
         Request::AsNode { node, request } => as_node::write(tx, node, request),
@@ -553,6 +572,10 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
         Request::ImportContainers(_) => Err(as_node::import_needs_node()),
         Request::ConvertCluster { node, to } => implicit::convert(tx, node, to),
     }
+}
+
+fn misplaced_gate() -> Rejection {
+    Rejection::new(RejectionCode::Invalid, "a gate must enclose the whole request")
 }
 
 /// Rejects a write that is based on a version from before the object's last edit.

@@ -8,6 +8,9 @@ mod automation;
 #[path = "planning/bounded.rs"]
 mod bounded;
 #[cfg(test)]
+#[path = "planning/changes.rs"]
+mod changes;
+#[cfg(test)]
 #[path = "planning/containers.rs"]
 mod containers;
 #[cfg(test)]

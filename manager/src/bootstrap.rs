@@ -327,9 +327,9 @@ async fn write_first_entries(
         let mut leader = handle.leader();
         // An error means that the driver has exited. The write reports the reason.
         drop(leader.wait_for(|leader| leader.established).await);
-        let response = handle.propose(first, None).await?;
+        let response = handle.propose_unattended(first, None).await?;
         match second {
-            Some(second) => handle.propose(second, None).await,
+            Some(second) => handle.propose_unattended(second, None).await,
             None => Ok(response),
         }
     });

@@ -10,6 +10,7 @@ pub(crate) mod floating;
 pub(crate) mod hooks;
 pub(crate) mod membership;
 pub(crate) mod mirrors;
+pub(crate) mod ordered;
 pub mod problems;
 pub(crate) mod volumes;
 

@@ -494,6 +494,10 @@ impl Components {
         tasks.spawn(announcer.run());
         tasks.spawn(supervise(&self.handle, RootRotator(self.handle.clone())));
         tasks.spawn(supervise(&self.handle, self.volumes.clone()));
+        tasks.spawn(supervise(
+            &self.handle,
+            crate::leader::ordered::OrderedChanges(self.handle.clone()),
+        ));
         let replicator = ImageReplicator {
             handle: self.handle.clone(),
             nodes: self.nodes.clone(),

@@ -388,7 +388,7 @@ mod tests {
         let manager = TestManager::bootstrap(state.path()).await;
         let credentials = manager.credentials.clone();
         let handle = manager.manager.handle().clone();
-        handle.propose(service("web"), None).await.unwrap();
+        handle.propose_unattended(service("web"), None).await.unwrap();
         let before = handle.view();
         let in_use = recover(&dir, &credentials).unwrap_err();
         assert!(
@@ -415,7 +415,7 @@ mod tests {
                 |view: &shoal_core::store::StoreView| view.node(&manager.node).unwrap().manager.clone();
             assert_ne!(status(&view).unwrap().raft_id, status(&before).unwrap().raft_id);
             handle
-                .propose(service(&format!("later-{epoch}")), None)
+                .propose_unattended(service(&format!("later-{epoch}")), None)
                 .await
                 .unwrap();
             manager.stop().await;

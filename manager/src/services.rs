@@ -5,6 +5,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod alerts;
+mod author;
 pub(crate) mod automation;
 mod backups;
 pub mod ca;
@@ -21,6 +22,7 @@ pub(crate) mod needs;
 pub(crate) mod node_changes;
 pub(crate) mod payloads;
 pub(crate) mod routing;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 pub(crate) mod usage;

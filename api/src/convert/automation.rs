@@ -63,6 +63,7 @@ wire_struct!(JobStatus <=> v1::JobStatus {
     handled_until,
     runs,
     last_skipped,
+    on_demand,
 });
 
 wire_struct!(JobRun <=> v1::JobRun {

@@ -97,6 +97,7 @@ wire_struct!(ClusterStatus <=> v1::ClusterStatus {
     incarnations,
     trust with OmitDefault,
     quotas,
+    stacks,
 } flatten join_tokens: JoinTokens {
     worker <=> worker_join_secret,
     manager <=> manager_join_secret,

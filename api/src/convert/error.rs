@@ -35,7 +35,7 @@ impl From<RejectionCode> for v1::ErrorCode {
             RejectionCode::Stale => Self::Stale,
             RejectionCode::Unsupported => Self::Unsupported,
             RejectionCode::TooLarge => Self::TooLarge,
-            RejectionCode::InUse => Self::InUse,
+            RejectionCode::InUse | RejectionCode::Unconfirmed => Self::InUse,
             RejectionCode::Exhausted => Self::Exhausted,
             RejectionCode::Forbidden => Self::Forbidden,
         }
@@ -100,6 +100,7 @@ pub fn refusal_details(refusal: Rejection) -> Details {
         message: refusal.message,
         hint: refusal.hint.unwrap_or_default(),
         request_id: String::new(),
+        findings: Vec::new(),
         faults: refusal.field_errors.into_iter().map(fault).collect(),
         subjects: refusal.subjects.into_iter().map(subject_to_wire).collect(),
     }

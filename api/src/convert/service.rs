@@ -8,10 +8,10 @@ use super::{
 };
 use crate::v1;
 use shoal_core::model::{
-    Completion, Dependency, EndpointMode, FailureAction, Mode, Outcome, Placement, PortMode, Preference,
-    PreviousSpec, Protocol, PublishedPort, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey,
-    RollbackOrigin, Service, ServiceSpec, StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState,
-    UpdateStatus, UsedData, VolumeNode,
+    Completion, Dependency, EndpointMode, FailureAction, Mode, Outcome, PendingAction, PendingChange,
+    Placement, PortMode, Preference, PreviousSpec, Protocol, PublishedPort, Removal, RestartCondition,
+    RestartPolicy, Revision, RevisionKey, RollbackOrigin, Service, ServiceSpec, StartCondition, TaskSpec,
+    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, UsedData, VolumeNode,
 };
 
 same_variants!(RestartCondition, v1::RestartCondition, None, OnFailure, Any);
@@ -49,7 +49,17 @@ wire_struct!(Service <=> v1::Service {
     removal,
     previous_spec,
     automation with OmitDefault,
+    pending,
 });
+
+wire_struct!(PendingChange <=> v1::PendingChange {
+    action,
+    stop with OrDefault,
+    after,
+    since,
+});
+
+same_variants!(PendingAction, v1::PendingAction, Stop, Restart, Roll);
 
 wire_struct!(PreviousSpec <=> v1::PreviousSpec {
     revision,

@@ -9,9 +9,9 @@ use super::{
 };
 use crate::v1;
 use shoal_core::{
-    model::{Stack, StackNetwork, StackRevision, StackSpec},
-    request::{StackAction, StackChange, StackNetworkChange, StackSettingChange},
-    review::{Finding, Gate, Level},
+    model::{ProjectOrigin, Stack, StackMemory, StackNetwork, StackRevision, StackSpec},
+    request::{ProjectClaim, StackAction, StackChange, StackNetworkChange, StackSettingChange},
+    review::{Effect, Finding, Gate, Level},
 };
 
 wire_struct!(Stack <=> v1::Stack {
@@ -23,6 +23,30 @@ wire_struct!(Stack <=> v1::Stack {
     deployed,
     maintenance,
     deployed_at,
+    origin,
+});
+
+wire_struct!(ProjectOrigin <=> v1::ProjectOrigin {
+    folder,
+    is_local,
+    roots,
+    commits,
+    remotes,
+    services,
+});
+
+wire_struct!(ProjectClaim <=> v1::ProjectClaim {
+    origin with OrDefault,
+    is_named,
+});
+
+wire_struct!(StackMemory <=> v1::StackMemory {
+    changed_at,
+    origin,
+    volumes,
+    maintenance,
+    suspended,
+    on_demand,
 });
 
 wire_struct!(StackRevision <=> v1::StackRevision {
@@ -94,7 +118,7 @@ impl From<StackChange> for v1::StackChange {
 
 impl From<Finding> for v1::Finding {
     fn from(finding: Finding) -> Self {
-        let level = match finding.code.level() {
+        let level = match finding.level {
             Level::Note => v1::FindingLevel::Note,
             Level::Warning => v1::FindingLevel::Warning,
             Level::Loss => v1::FindingLevel::Loss,
@@ -104,6 +128,17 @@ impl From<Finding> for v1::Finding {
             code: finding.code.name().to_owned(),
             subject: finding.subject,
             message: finding.message,
+        }
+    }
+}
+
+impl From<Effect> for v1::Effect {
+    fn from(effect: Effect) -> Self {
+        Self {
+            kind: effect.kind.to_owned(),
+            name: effect.name,
+            action: v1::StackAction::from(effect.action).into(),
+            details: effect.details,
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Serves the calls of the generated servers.
 
-use super::{BoxFuture, BoxStream, Codec, Decode, Outgoing};
+use super::{BoxFuture, BoxStream, Codec, Decode, Outgoing, internal};
+use crate::review::CallReview;
 use bytes::Bytes;
+use prost::Message as _;
 use std::{
     convert::Infallible,
     future::ready,
@@ -12,7 +14,7 @@ use std::{
 use tonic::{
     Request, Response, Status, Streaming,
     body::Body,
-    codegen::{Body as HttpBody, StdError},
+    codegen::{Body as HttpBody, StdError, tokio_stream::StreamExt as _},
     server::{Grpc, NamedService},
 };
 use tower::{Service, service_fn};
@@ -129,10 +131,18 @@ impl IncomingCall {
     /// Serves a method that takes one message.
     pub(crate) fn receive_one<In: 'static>(self, decode: Decode<In>, handler: Handler<In>) -> Reply {
         self.receive_bytes(Box::new(move |request| {
-            let (metadata, extensions, bytes) = request.into_parts();
-            match decode(bytes) {
-                Ok(message) => handler(Request::from_parts(metadata, extensions, message)),
-                Err(status) => fail(status),
+            let (metadata, mut extensions, bytes) = request.into_parts();
+            match (decode(bytes), CallReview::of(&metadata)) {
+                (Ok(message), Ok(None)) => handler(Request::from_parts(metadata, extensions, message)),
+                (Ok(message), Ok(Some(review))) => {
+                    extensions.insert(review.clone());
+                    append_review(
+                        handler(Request::from_parts(metadata, extensions, message)),
+                        review,
+                    )
+                }
+                (Err(status), _) => fail(status),
+                (_, Err(malformed)) => fail(malformed.into()),
             }
         }))
     }
@@ -168,6 +178,22 @@ pub(crate) fn handler<T: Send + Sync + 'static, In: Send + 'static, Out: 'static
     Box::new(move |request| {
         let service = Arc::clone(&service);
         Box::pin(async move { Ok(method(&service, request).await?.map(erase)) })
+    })
+}
+
+/// Writes the review after the response's own fields. Protobuf reads the two as one message.
+fn append_review(response: HandlerFuture, review: CallReview) -> HandlerFuture {
+    let append = move |message: Outgoing| -> Outgoing {
+        let addition = review.finish();
+        Box::new(move |buffer| {
+            message(buffer)?;
+            addition.encode(buffer).map_err(internal)
+        })
+    };
+    Box::pin(async move {
+        Ok(response
+            .await?
+            .map(|replies| -> Replies { Box::pin(replies.map(move |reply| reply.map(&append))) }))
     })
 }
 

@@ -8,6 +8,7 @@ pub(super) mod store;
 use super::{Client, multi::for_each_name, now, request_id, volume::follow::follow};
 use crate::{
     connect::Connection,
+    journal,
     output::{ListArgs, print},
     response::rpc_error,
     view::backup::{backup_listing, stored_volume_listing},
@@ -136,7 +137,9 @@ pub(crate) async fn run(client: &Client, command: BackupCommand) -> Result<()> {
                     request_id: request_id(),
                 };
                 let started = connection.backups().remove_backup(request).await;
-                follow(client, started.map_err(rpc_error)?.into_inner()).await
+                follow(client, started.map_err(rpc_error)?.into_inner()).await?;
+                journal::record("backup", backup, v1::StackAction::Remove, "");
+                Ok(())
             })
             .await
         }
@@ -154,7 +157,14 @@ async fn set_pinned(connection: &Connection, args: &BackupsArgs, pinned: bool) -
         } else {
             connection.backups().unpin_backup(request).await
         };
-        result.map(drop).map_err(rpc_error)
+        result.map_err(rpc_error)?;
+        journal::record(
+            "backup",
+            backup,
+            v1::StackAction::Update,
+            if pinned { "is pinned" } else { "is unpinned" },
+        );
+        Ok(())
     })
     .await
 }

@@ -64,5 +64,7 @@ pub(crate) async fn run(client: &Client, args: CommitArgs) -> Result<()> {
         without_pause: !args.pause,
     };
     let image = target.connection.local().container_commit(request).await;
-    print(&format!("{}\n", image.map_err(rpc_error)?.into_inner().id))
+    let id = image.map_err(rpc_error)?.into_inner().id;
+    crate::journal::record("image", &id, v1::StackAction::Create, "");
+    print(&format!("{id}\n"))
 }

@@ -3,12 +3,8 @@
 //! If a service's task exits as a result, the restart policy decides whether it is replaced.
 
 use super::{Client, NodeArg, multi::for_each_name, resolve::ContainerResolver};
-use crate::{
-    complete::{Names, names},
-    response::rpc_error,
-};
+use crate::complete::{Names, names};
 use anyhow::Result;
-use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct KillArgs {
@@ -25,18 +21,7 @@ pub(crate) struct KillArgs {
 pub(crate) async fn run(client: &Client, args: KillArgs) -> Result<()> {
     let resolver = ContainerResolver::new(client, args.node).await?;
     for_each_name(&args.containers, async |name| {
-        kill(&resolver, name, &args.signal).await
+        resolver.resolve(name).await?.kill(&args.signal).await
     })
     .await
-}
-
-async fn kill(resolver: &ContainerResolver, name: &str, signal: &str) -> Result<()> {
-    let target = resolver.resolve(name).await?;
-    let request = v1::ContainerKillRequest {
-        container: target.container,
-        signal: signal.to_owned(),
-    };
-    let killed = target.connection.local().container_kill(request).await;
-    killed.map_err(rpc_error)?;
-    Ok(())
 }

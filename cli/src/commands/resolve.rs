@@ -14,8 +14,10 @@ use shoal_api::{
     convert::error_details,
     v1::{self, ErrorCode},
 };
+use shoal_core::model::{Slot, Task};
 
 /// Resolves container references for one command.
+
 #[derive(Debug)]
 pub(crate) struct ContainerResolver {
     connection: Connection,
@@ -32,6 +34,50 @@ pub(crate) struct ContainerTarget {
     pub(crate) node: String,
     /// The reference under which the node knows the container.
     pub(crate) container: String,
+    /// The name by which the user knows it.
+    pub(crate) name: String,
+}
+
+impl ContainerTarget {
+    /// Adds a change that the node has made to the command's report.
+    pub(crate) fn record(&self, detail: &str) {
+        crate::journal::record("container", &self.name, v1::StackAction::Update, detail);
+    }
+
+    pub(crate) async fn kill(&self, signal: &str) -> Result<()> {
+        let request = v1::ContainerKillRequest {
+            container: self.container.clone(),
+            signal: signal.to_owned(),
+        };
+        self.connection
+            .local()
+            .container_kill(request)
+            .await
+            .map_err(rpc_error)?;
+        self.record("gets a signal");
+        Ok(())
+    }
+
+    pub(crate) async fn set_paused(&self, is_paused: bool) -> Result<()> {
+        let container = self.container.clone();
+        let mut node = self.connection.local();
+        let result = if is_paused {
+            node.container_pause(v1::ContainerPauseRequest { container })
+                .await
+                .map(drop)
+        } else {
+            node.container_unpause(v1::ContainerUnpauseRequest { container })
+                .await
+                .map(drop)
+        };
+        result.map_err(rpc_error)?;
+        self.record(if is_paused {
+            "is paused"
+        } else {
+            "is no longer paused"
+        });
+        Ok(())
+    }
 }
 
 impl ContainerResolver {
@@ -85,6 +131,7 @@ impl ContainerResolver {
             connection: self.connection.clone(),
             node: String::new(),
             container: reference.to_owned(),
+            name: reference.to_owned(),
         };
         let Some(local_node) = &self.local_node else {
             return Ok(default_target);
@@ -116,8 +163,12 @@ impl ContainerResolver {
             }
             Err(status) => return Err(rpc_error(status)),
         };
-        let task = response.task.and_then(|summary| summary.task);
-        let task = task.context("the manager sent no task")?;
+        let summary = response.task.unwrap_or_default();
+        let task = summary.task.context("the manager sent no task")?;
+        let name = match Task::try_from(task.clone())?.slot {
+            Slot::Replica(number) => format!("{}.{number}", summary.service_name),
+            Slot::Node(node) => format!("{}.{node}", summary.service_name),
+        };
         let Some(node) = task.node else {
             return Err(hinted(
                 format!("task {} has no container yet: it waits for a node", task.id),
@@ -127,6 +178,7 @@ impl ContainerResolver {
         if node == *local_node {
             return Ok(ContainerTarget {
                 container: task.id,
+                name,
                 ..default_target
             });
         }
@@ -134,6 +186,7 @@ impl ContainerResolver {
             connection: self.connection.clone().for_node(&node)?,
             node,
             container: task.id,
+            name,
         })
     }
 }

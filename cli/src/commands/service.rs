@@ -151,9 +151,11 @@ impl WaitArgs {
 
 /// Prints the warnings in a manager's response.
 pub(crate) fn print_warnings(warnings: &[String]) {
-    for warning in warnings {
-        crate::output::note_line(&format!("shoal: warning: {warning}"));
-    }
+    warnings
+        .iter()
+        .cloned()
+        .map(crate::journal::warning)
+        .for_each(crate::journal::show);
 }
 
 pub(crate) fn print_notes(notes: &[String]) {

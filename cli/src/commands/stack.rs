@@ -35,7 +35,7 @@ use anyhow::Result;
 pub(crate) enum StackCommand {
     /// Deploy a new stack or update an existing one from a Compose file
     #[command(visible_alias = "up", after_help = examples::STACK_DEPLOY)]
-    Deploy(deploy::DeployArgs),
+    Deploy(Box<deploy::DeployArgs>),
     /// Take over a Swarm stack or a Compose project from Docker on the same machines
     Import(import::ImportArgs),
     /// List stacks
@@ -72,7 +72,7 @@ pub(crate) enum StackCommand {
 
 pub(crate) async fn run(client: &Client, command: StackCommand) -> Result<()> {
     match command {
-        StackCommand::Deploy(args) => deploy::run(client, args).await,
+        StackCommand::Deploy(args) => deploy::run(client, *args).await,
         StackCommand::Import(args) => Box::pin(import::run(client, args)).await,
         StackCommand::Ls(args) => ls::run(client, args).await,
         StackCommand::Services(args) => services::run(client, args).await,

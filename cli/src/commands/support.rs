@@ -12,6 +12,12 @@ use shoal_core::{
     store::format::{self, PREVIOUS_RELEASE_NAME},
 };
 
+/// Returns whether the leader orders stops and restarts, and can plan a service's update. Both need a finalised upgrade.
+pub(super) async fn has_safe_changes(connection: &Connection) -> Result<bool> {
+    let version = connection.control().version(v1::VersionRequest {}).await;
+    Ok(version.map_err(rpc_error)?.get_ref().entry_format >= format::SAFE_CHANGES)
+}
+
 /// Fails if the manager is older than the previous release, or if the cluster's format lacks a setting of these specs.
 pub(super) async fn check(connection: &Connection, specs: &[&ServiceSpec]) -> Result<()> {
     // A worker does not answer this call. If the manager is unavailable, the write itself fails.

@@ -20,6 +20,7 @@ mod update;
 pub(crate) mod users;
 
 pub(crate) use rm::remove_on;
+pub(crate) use trash::report_deletion;
 
 use super::{Client, NodeArg};
 use anyhow::Result;

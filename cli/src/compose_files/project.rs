@@ -4,6 +4,7 @@ use super::{ComposeArgs, ComposeFiles, LIST_SEPARATOR, StackName, read_source};
 use crate::{connect::project::is_local, failure::hinted};
 use anyhow::{Context, Result, anyhow, bail};
 use shoal_compose::{Loaded, Severity, Target};
+use shoal_core::review::{Finding, FindingCode};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -40,6 +41,43 @@ impl Project {
             &mut self.files.files,
         )
         .own_volumes
+    }
+
+    /// Returns a loss for each variable of the target's own file whose value the shell replaces, if that changes the stack.
+    pub(crate) fn overridden_variables(&mut self, loaded: &Loaded) -> Vec<Finding> {
+        let ComposeFiles { options, files, .. } = &mut self.files;
+        let Some(paths) = options.env_files.clone() else {
+            return Vec::new();
+        };
+        let names = Vec::from_iter(
+            loaded
+                .overridden_variables
+                .iter()
+                .filter(|name| options.environment.contains_key(*name)),
+        );
+        let mut load_without = |name: &str| {
+            let mut options = options.clone();
+            options.environment.remove(name);
+            let loaded = shoal_compose::load(&options, files);
+            (loaded.stack, loaded.builds)
+        };
+        let shown = Vec::from_iter(
+            paths
+                .iter()
+                .filter_map(|path| Path::new(path).file_name()?.to_str()),
+        )
+        .join(", ");
+        let mut present = None;
+        let used = names
+            .into_iter()
+            .filter(|name| load_without(name) != *present.get_or_insert_with(|| load_without("")));
+        let describe = |name: &String| {
+            let message = format!(
+                "your shell's {name} replaces its other value in {shown}; unset it to use the target's own"
+            );
+            FindingCode::VariableOverridden.about(name, message)
+        };
+        used.map(describe).collect()
     }
 
     /// Finds the project without interpolating it, since only a target's own variables may be complete.

@@ -84,7 +84,7 @@ impl ServiceProgress {
         let is_replaced = known.is_some_and(|revision| revision != service.revision);
         self.removed |= service.removal.is_some();
         let service = self.service.insert(service);
-        if service.is_scheduled() {
+        if service.runs_on_request() {
             self.tasks.clear();
         }
         let update = service.update.as_ref();
@@ -128,8 +128,8 @@ impl ServiceProgress {
     }
 
     /// Returns whether the service is a scheduled job, whose tasks are no result of the watched change.
-    pub(super) fn is_scheduled(&self) -> bool {
-        self.service.as_ref().is_some_and(Service::is_scheduled)
+    pub(super) fn runs_on_request(&self) -> bool {
+        self.service.as_ref().is_some_and(Service::runs_on_request)
     }
 
     pub(super) fn name(&self) -> &str {
@@ -177,7 +177,7 @@ impl ServiceProgress {
         let Some(service) = &self.service else {
             return self.removed;
         };
-        if self.removed || service.is_scheduled() {
+        if self.removed || service.runs_on_request() {
             return true;
         }
         if let Some((_, canary)) = service.unpromoted_canary() {

@@ -165,7 +165,7 @@ impl ServiceProgress {
     /// Explains why a global service has no tasks. With no task, there is no wait code to show.
     fn missing_nodes_wait(&self, service: &Service) -> Option<WaitGroup> {
         let is_global = matches!(service.spec.mode, Mode::Global | Mode::GlobalJob);
-        (is_global && !service.is_scheduled() && self.newest_tasks().is_empty()).then(|| WaitGroup {
+        (is_global && !service.runs_on_request() && self.newest_tasks().is_empty()).then(|| WaitGroup {
             subject: service.spec.name.clone(),
             reason: "waiting for an active node that matches the constraints and platforms".to_owned(),
             needs_user: false,

@@ -46,6 +46,7 @@ impl World {
     fn new(replicas: u32) -> Self {
         let mut ids = IdGen::from_number(1);
         let service = Service {
+            pending: None,
             id: ServiceId::mint(&mut ids),
             meta: Meta::default(),
             spec: ServiceSpec {

@@ -55,6 +55,7 @@ pub(crate) fn listing(summaries: &[Summary], now: WallTime) -> Listing {
         let next = match next_at {
             Some(at) => format!("in {}", human_duration(at.since(now)).to_lowercase()),
             None if cron.is_some() && status.suspended => "suspended".to_owned(),
+            None if status.on_demand => "on demand".to_owned(),
             None => String::new(),
         };
         listing.push(vec![

@@ -289,6 +289,7 @@ mod tests {
         };
         Summary {
             service: Service {
+                pending: None,
                 id: ServiceId::mint(&mut ids),
                 meta: Meta::default(),
                 spec,

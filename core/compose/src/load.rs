@@ -156,6 +156,8 @@ pub struct Loaded {
     pub inactive_services: BTreeSet<String>,
     /// The profiles of each service that has any.
     pub profiles: BTreeMap<String, Vec<String>>,
+    /// The variables of the env files that the caller, or a file that is read first, gives another value.
+    pub overridden_variables: BTreeSet<String>,
     pub watch: Vec<crate::WatchRule>,
     pub diagnostics: Vec<Diagnostic>,
     /// The merged and interpolated files, as YAML.
@@ -185,6 +187,7 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
     let mut loaded = Loaded {
         name: project.or_else(|| options.default_name.clone()),
         project_dir: options.project_dir.clone(),
+        overridden_variables: environment.overridden.clone(),
         remove_orphans: environment.removes_orphans(reader.report, at),
         ..Loaded::default()
     };

@@ -37,7 +37,12 @@ pub struct TrashEntry {
 /// Returns how long the cluster's nodes keep a deleted volume. `is_development` is set for the cluster of `shoal dev up`.
 pub fn period(view: &StoreView, is_development: bool) -> Duration {
     let chosen = view.cluster().and_then(|cluster| cluster.spec.trash_period);
-    chosen.unwrap_or(if is_development { DAY } else { DEFAULT_PERIOD })
+    chosen.unwrap_or(default_period(is_development))
+}
+
+/// Returns the period of a cluster that has not chosen one.
+pub fn default_period(is_development: bool) -> Duration {
+    if is_development { DAY } else { DEFAULT_PERIOD }
 }
 
 /// Returns a time after which no node has a volume that was deleted at its start. The extra day allows for the nodes' clocks.

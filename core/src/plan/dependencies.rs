@@ -74,8 +74,12 @@ pub(crate) fn is_awaited(view: &StoreView, service: &Service) -> bool {
 /// dependents.
 ///
 /// A service waits for its direct dependents, which wait for theirs. Its deadline allows for the longest
-/// chain of dependents.
-pub(crate) fn removals(services: &[Arc<Service>], now: Timestamp) -> BTreeMap<ServiceId, Removal> {
+/// chain of dependents. `grace` overrides their grace periods.
+pub(crate) fn removals(
+    services: &[Arc<Service>],
+    grace: Option<Duration>,
+    now: Timestamp,
+) -> BTreeMap<ServiceId, Removal> {
     let by_name: BTreeMap<&str, &Service> = services
         .iter()
         .map(|service| (service.spec.name.as_str(), service.as_ref()))
@@ -99,11 +103,8 @@ pub(crate) fn removals(services: &[Arc<Service>], now: Timestamp) -> BTreeMap<Se
     // Visit dependents before their dependencies. The members of a cycle are never visited, so they do not
     // wait for each other.
     while let Some(dependent) = ready.pop() {
-        let grace = dependent
-            .spec
-            .task
-            .container
-            .stop_grace
+        let grace = grace
+            .or(dependent.spec.task.container.stop_grace)
             .unwrap_or(DEFAULT_STOP_GRACE);
         let ends = removals
             .get(&dependent.id)
@@ -150,7 +151,7 @@ pub(crate) fn affects_dependents(old: Option<&Task>, new: Option<&Task>) -> bool
     }
 }
 
-fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool {
+pub(crate) fn is_met(view: &StoreView, other: &Service, condition: StartCondition) -> bool {
     let mut current = current_tasks(view, other);
     let is_job = other.spec.mode.is_job();
     match condition {

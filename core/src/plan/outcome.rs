@@ -75,7 +75,7 @@ pub(crate) fn observe_slot(draft: &mut Draft<'_>, service: &Service, slot: &Slot
 pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, job: &JobSlots) -> Option<Timestamp> {
     let view = draft.view();
     let revision = tracked_revision(view, service)?;
-    let is_one_run = service.spec.mode.is_job() && !service.is_scheduled();
+    let is_one_run = service.spec.mode.is_job() && !service.runs_on_request();
     if matches!(service.spec.mode, Mode::ReplicatedJob { .. }) && is_one_run && !job.is_idle(view, service) {
         return None;
     }
@@ -122,7 +122,7 @@ fn tracked_revision<'a>(view: &'a StoreView, service: &Service) -> Option<&'a Ar
 
 /// Returns whether a task that keeps running proves its revision. That of a job or a migration must complete.
 fn is_proven_by_time(view: &StoreView, service: &Service) -> bool {
-    service.is_scheduled() || !(service.spec.mode.is_job() || dependencies::is_awaited(view, service))
+    service.runs_on_request() || !(service.spec.mode.is_job() || dependencies::is_awaited(view, service))
 }
 
 /// Returns whether the current revision has started wherever it can. That also holds for a revision without tasks.
@@ -132,7 +132,7 @@ fn has_started(view: &StoreView, service: &Service) -> bool {
         task.revision == service.revision && (task.status.started.is_some() || has_completed(service, task))
     };
     // A deploy does not wait for the run of a scheduled job.
-    let is_idle = service.is_scheduled() || tasks().all(|task| task.revision != service.revision);
+    let is_idle = service.runs_on_request() || tasks().all(|task| task.revision != service.revision);
     if !is_idle && dependencies::is_awaited(view, service) {
         return dependencies::is_complete(view, service);
     }

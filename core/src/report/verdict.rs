@@ -71,6 +71,7 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Verdic
         Some(_) => (Tone::Warn, "Needs attention"),
         None if service.removal.is_some() => (Tone::Idle, "Removing"),
         None if desired == 0 && service.automation.job.suspended => (Tone::Idle, "Suspended"),
+        None if service.automation.job.on_demand => (Tone::Idle, "On demand"),
         None if desired == 0 && service.is_scheduled() => (Tone::Idle, "Scheduled"),
         None if desired == 0 && completed > 0 => (Tone::Idle, "Completed"),
         None if desired == 0 => (Tone::Idle, "Stopped"),

@@ -58,6 +58,10 @@ pub(super) fn write(tx: &mut Transaction<'_>, name: &str, request: &Request) -> 
         return super::write(tx, request);
     }
     check_target(tx.base(), rights, request)?;
+    if let Request::ChangeRouting(RoutingChange::Maintain { .. }) = request {
+        // It changes only that stack, or the cluster's memory of it.
+        return super::write(tx, request);
+    }
     let response = super::write(tx, request)?;
     let confinement = Confinement::new(rights, tx.base(), &tx.view);
     tx.changes()
@@ -114,6 +118,15 @@ fn check_target(view: &StoreView, rights: &UserRights, request: &Request) -> Pla
         }
         Request::DeployStack { spec, .. } | Request::DeployProject { spec, .. } => {
             check_stack(rights, &spec.name)
+        }
+        Request::TakeDown { options, .. } if options.deletes_volumes => Err(forbidden(
+            "only administrators may remove volumes: omit --volumes",
+        )),
+        Request::TakeDown { stack, .. } => check_stack(rights, stack),
+        Request::ChangeRouting(RoutingChange::Maintain { reference, .. })
+            if super::memory::has_maintenance(view, reference) =>
+        {
+            check_stack(rights, reference)
         }
         Request::RollbackStack { reference, .. }
         | Request::RemoveStack { reference }

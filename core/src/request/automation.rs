@@ -10,7 +10,7 @@ use crate::{
         AutomationStatus, JobSchedule, JobStatus, Mode, Overlap, RestartCondition, RunState, ScaleStep,
         Service, ServiceId, ServiceSpec, WallTime,
     },
-    plan::{canary, orchestrator::sharing, rebalancer},
+    plan::{canary, dependencies, orchestrator::sharing, rebalancer},
     request::rejection::{Rejection, RejectionCode},
     store::{Change, Object, resolve},
 };
@@ -104,6 +104,8 @@ pub(super) fn adopt_spec(spec: &mut ServiceSpec, old: Option<&Service>, wall: Wa
     {
         spec.task.restart.condition = old.spec.task.restart.condition;
     }
+    status.job.on_demand =
+        spec.automation.schedule.is_none() && spec.mode.is_job() && old.is_some_and(Service::runs_on_request);
     let cron = |spec: &ServiceSpec| {
         spec.automation
             .schedule
@@ -121,6 +123,28 @@ pub(super) fn adopt_spec(spec: &mut ServiceSpec, old: Option<&Service>, wall: Wa
         Some(_) => {}
     }
     status
+}
+
+/// Lets the jobs run that waited for a user, if other services now wait for them to complete.
+pub(super) fn release_awaited_jobs(tx: &mut Transaction<'_>) {
+    let written = tx.changes().filter_map(|change| match change {
+        Change::Put(Object::Service(service)) => Some(service),
+        Change::Put(_) | Change::Delete(_) => None,
+    });
+    let awaited = written.flat_map(|service| {
+        let others = service
+            .spec
+            .depends_on
+            .iter()
+            .filter_map(|other| tx.view.service_by_name(&other.service));
+        others.chain([service])
+    });
+    let released =
+        awaited.filter(|job| job.automation.job.on_demand && dependencies::is_awaited(&tx.view, job));
+    for mut job in Vec::from_iter(released.map(|job| Service::clone(job))) {
+        job.automation.job.on_demand = false;
+        tx.put(job);
+    }
 }
 
 /// Starts a service that is scaled to zero, so that a broken revision fails its update and not a later request.

@@ -7,13 +7,15 @@
 use super::{
     Response,
     container::check_stop,
+    ordered::{self, Step},
     rejection::{Rejection, RejectionCode},
     service::reject_container,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
     model::{
-        DesiredState, Mode, Revision, RunState, Service, ServiceSpec, Slot, StopOptions, Task, WaitCode,
+        DesiredState, Mode, PendingAction, Revision, RunState, Service, ServiceSpec, Slot, StopOptions, Task,
+        WaitCode,
     },
     plan::{
         orchestrator::{
@@ -33,6 +35,14 @@ pub enum ServiceChange {
     Start,
     Stop(StopOptions),
     Restart(StopOptions),
+    /// Stops each service once those that depend on it have stopped.
+    StopInOrder(StopOptions),
+    /// Restarts each service once its dependencies run again.
+    RestartInOrder {
+        options: StopOptions,
+        /// Whether a service that is running has its replicas replaced one by one.
+        is_rolling: bool,
+    },
 }
 
 pub(super) fn change(
@@ -41,6 +51,7 @@ pub(super) fn change(
     change: &ServiceChange,
 ) -> PlanResult<Response> {
     let mut ids = Vec::new();
+    let mut queued = Vec::new();
     for reference in references {
         let id = &resolve::service(tx.base(), reference)?.id;
         let Some(service) = tx
@@ -56,19 +67,31 @@ pub(super) fn change(
             ServiceChange::Start => drop(start(tx, &service)),
             ServiceChange::Stop(options) => stop(tx, &service, options)?,
             ServiceChange::Restart(options) => restart(tx, &service, options)?,
+            ServiceChange::StopInOrder(options) => queued.push(Step {
+                service,
+                action: PendingAction::Stop,
+                stop: options,
+            }),
+            ServiceChange::RestartInOrder { options, is_rolling } => {
+                let action = ordered::restart_action(&tx.view, &service, options, *is_rolling)?;
+                queued.push(Step {
+                    service,
+                    action,
+                    stop: options,
+                });
+            }
         }
         ids.push(id.clone());
     }
-    Ok(Response::Scaled {
-        ids,
-        findings: Vec::new(),
-    })
+    ordered::begin(tx, &queued)?;
+    Ok(Response::Scaled { ids })
 }
 
 /// Starts the service's replicas that were stopped or have ended. Returns whether it has any.
 pub(super) fn start(tx: &mut Transaction<'_>, service: &Service) -> bool {
     let mut ended = slots(&tx.view, service);
-    ended.retain(|slot| !service.is_scheduled() && slot_state(&tx.view, service, slot) == SlotState::Ended);
+    ended
+        .retain(|slot| !service.runs_on_request() && slot_state(&tx.view, service, slot) == SlotState::Ended);
     if ended.is_empty() && !service.is_stopped() {
         return false;
     }
@@ -89,7 +112,7 @@ pub(super) fn start(tx: &mut Transaction<'_>, service: &Service) -> bool {
 /// Replaces the service's tasks all at once.
 pub(super) fn restart(tx: &mut Transaction<'_>, service: &Service, options: &StopOptions) -> PlanResult<()> {
     check_stop(options)?;
-    if !service.is_scheduled() {
+    if !service.runs_on_request() {
         dismiss(tx, service, &slots(&tx.view, service), options);
     }
     start(tx, service);
@@ -97,7 +120,7 @@ pub(super) fn restart(tx: &mut Transaction<'_>, service: &Service, options: &Sto
 }
 
 /// Returns the service's spec without the effects of a stop.
-pub(super) fn spec_when_started(service: &Service) -> ServiceSpec {
+pub(crate) fn spec_when_started(service: &Service) -> ServiceSpec {
     let mut spec = service.spec.clone();
     if let Some(count) = spec.lifecycle.stopped_replicas.take() {
         set_replicas(&mut spec, count);
@@ -147,13 +170,13 @@ impl ServiceChange {
     fn name(&self) -> &'static str {
         match self {
             Self::Start => "start",
-            Self::Stop(_) => "stop",
-            Self::Restart(_) => "restart",
+            Self::Stop(_) | Self::StopInOrder(_) => "stop",
+            Self::Restart(_) | Self::RestartInOrder { .. } => "restart",
         }
     }
 }
 
-fn stop(tx: &mut Transaction<'_>, service: &Service, options: &StopOptions) -> PlanResult<()> {
+pub(super) fn stop(tx: &mut Transaction<'_>, service: &Service, options: &StopOptions) -> PlanResult<()> {
     check_stop(options)?;
     let name = &service.spec.name;
     let slots = slots(&tx.view, service);

@@ -1,6 +1,9 @@
 //! Starts and ends the maintenance of a stack.
 
-use super::transaction::{PlanResult, Transaction};
+use super::{
+    memory,
+    transaction::{PlanResult, Transaction},
+};
 use crate::{
     model::{MAX_PAGE_BYTES, Maintenance, Stack},
     request::rejection::{Rejection, RejectionCode},
@@ -14,6 +17,10 @@ const MAX_SUBNETS: usize = 100;
 
 pub(super) fn set(tx: &mut Transaction<'_>, reference: &str, wanted: Option<&Maintenance>) -> PlanResult<()> {
     let view = tx.base();
+    if wanted.is_none() && memory::has_maintenance(view, reference) {
+        memory::edit(tx, reference, |memory| memory.maintenance = None);
+        return Ok(());
+    }
     let stack = resolve::stack(view, reference)?;
     if let Some(wanted) = wanted {
         check(wanted).map_err(|message| Rejection::new(RejectionCode::Invalid, message))?;

@@ -76,6 +76,8 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> 
         }
         NodeState::Down | NodeState::Unknown | NodeState::Ready => {}
     }
+    tx.findings
+        .extend(crate::review::data::of_node_removal(tx.base(), node));
     let id = node.id.clone();
     container::remove_all_on_node(tx, &id);
     super::network::remove_all_on_node(tx, &id);

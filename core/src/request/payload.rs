@@ -54,7 +54,16 @@ pub(super) fn update(
 ) -> PlanResult<Response> {
     let payload = resolve::payload(tx.base(), kind, reference)?;
     check_version(tx, payload.clone(), kind.name(), &payload.spec.name, version)?;
-    replace(tx, payload, update)
+    let response = replace(tx, payload, update)?;
+    if tx
+        .view
+        .payload(&payload.id)
+        .is_some_and(|new| new.version != payload.version)
+    {
+        tx.findings
+            .extend(crate::review::secrets::of_rotation(tx.base(), payload));
+    }
+    Ok(response)
 }
 
 /// Changes a payload, and updates the services that use it.

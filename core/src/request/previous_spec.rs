@@ -51,7 +51,7 @@ pub(super) fn restore(tx: &mut Transaction<'_>, reference: &str, version: Versio
     };
     check_version(tx, current.clone(), "service", &current.spec.name, version)?;
     let spec = previous.to_spec(&revision.task, &current.spec);
-    let findings = crate::review::specs::findings(&spec);
+    tx.findings.extend(crate::review::specs::findings(&spec));
     if spec.mode.is_job() {
         // Each run of a job needs a revision of its own.
         let stack = current.stack.as_ref().and_then(|id| tx.base().stack(id));
@@ -65,7 +65,6 @@ pub(super) fn restore(tx: &mut Transaction<'_>, reference: &str, version: Versio
     }
     Ok(Response::Service {
         id: current.id.clone(),
-        findings,
     })
 }
 

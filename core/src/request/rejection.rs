@@ -69,6 +69,8 @@ pub enum RejectionCode {
     Exhausted,
     /// The user's rights do not allow it.
     Forbidden,
+    /// The request's gate does not admit one of its findings.
+    Unconfirmed,
 }
 
 impl Rejection {

@@ -2,16 +2,20 @@
 
 use crate::{
     model::{NetworkId, NodeId, PayloadId, ServiceId, StackId},
-    review::Finding,
+    review::Review,
 };
 
 /// The result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     Done,
+    /// The response to a request with a gate.
+    Reviewed {
+        response: Box<Self>,
+        review: Review,
+    },
     Service {
         id: ServiceId,
-        findings: Vec<Finding>,
     },
     Container {
         id: ServiceId,
@@ -21,14 +25,12 @@ pub enum Response {
     /// The ids in request order.
     Scaled {
         ids: Vec<ServiceId>,
-        findings: Vec<Finding>,
     },
     Stack {
         id: StackId,
         networks: Vec<StackNetworkChange>,
         changes: Vec<StackChange>,
         settings: Vec<StackSettingChange>,
-        findings: Vec<Finding>,
     },
     Network {
         id: NetworkId,
@@ -42,6 +44,16 @@ pub enum Response {
         /// The names of the services that the change updates.
         services: Vec<String>,
     },
+}
+
+impl Response {
+    /// Separates the review, which is empty for a request without a gate and for the retry of one that has taken effect.
+    pub fn into_parts(self) -> (Self, Review) {
+        match self {
+            Self::Reviewed { response, review } => (*response, review),
+            other => (other, Review::default()),
+        }
+    }
 }
 
 /// The effect of a stack's deploy or removal on one of its non-external networks.

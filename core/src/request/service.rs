@@ -50,8 +50,8 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec) -> PlanResult
         ),
         stack.as_ref().map(|stack| (&stack.id, &stack.spec)),
     )?;
-    let findings = specs::findings(spec);
-    Ok(Response::Service { id, findings })
+    tx.findings.extend(specs::findings(spec));
+    Ok(Response::Service { id })
 }
 
 pub(super) fn update(
@@ -85,17 +85,17 @@ pub(super) fn update(
         &ServiceUpdate { spec, ..*desired },
         (stack, Some(payloads)),
     )?;
-    let mut findings = specs::findings(desired.spec);
+    tx.findings.extend(specs::findings(desired.spec));
     // Docker's `stack deploy` sends a count with every update, so another count is no error.
     if let Some(error) = automation::manual_scaling_error(desired.spec)
         && desired.spec.mode != service.spec.mode
     {
         let message = format!("the requested replica count is ignored: {}", error.message);
-        findings.push(FindingCode::IneffectiveSetting.about(&service.spec.name, message));
+        tx.findings
+            .push(FindingCode::IneffectiveSetting.about(&service.spec.name, message));
     }
     Ok(Response::Service {
         id: service.id.clone(),
-        findings,
     })
 }
 
@@ -112,7 +112,6 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
     delete(tx, service);
     Ok(Response::Service {
         id: service.id.clone(),
-        findings: Vec::new(),
     })
 }
 
@@ -154,11 +153,10 @@ pub(super) fn roll_back(
     )?;
     next.previous_revision = Some(service.revision);
     previous_spec::record(service, &mut next);
-    let findings = specs::findings(&next.spec);
+    tx.findings.extend(specs::findings(&next.spec));
     tx.put(next);
     Ok(Response::Service {
         id: service.id.clone(),
-        findings,
     })
 }
 
@@ -213,10 +211,7 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> PlanR
             tx.put(next);
         }
     }
-    Ok(Response::Scaled {
-        ids,
-        findings: Vec::new(),
-    })
+    Ok(Response::Scaled { ids })
 }
 
 /// Rejects a service command on a standalone container, and suggests the container command.
@@ -269,6 +264,7 @@ pub(super) fn insert_with(
         removal: None,
         previous_spec: None,
         automation,
+        pending: None,
     };
     let id = service.id.clone();
     tx.put(revision(&service));
@@ -304,6 +300,7 @@ pub(super) fn apply_update_with(
     previous_spec::drop_unstorable(&mut spec);
     let mut next = service.clone();
     next.automation = automation::adopt_spec(&mut spec, Some(service), tx.wall);
+    next.automation.job.on_demand &= !desired.force;
     next.endpoint = endpoint::build(tx, &spec, stack, Some(service))?;
     next.payloads = match payloads {
         Some(kept) => kept,
@@ -373,6 +370,9 @@ pub(super) fn delete(tx: &mut Transaction<'_>, service: &Service) {
     tx.allocator
         .quarantine(&tx.view, &service.endpoint.reserved, tx.now);
     tx.delete(ObjectKey::Service(service.id.clone()));
+    if service.spec.lifecycle.run_of.is_some() {
+        super::service_run::delete_private_objects(tx, service);
+    }
 }
 
 /// Deletes a service's own registry logins, which a later service with its name must not inherit.

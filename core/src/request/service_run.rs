@@ -3,13 +3,13 @@
 //! The task belongs to a job of its own in the same stack, so its output and exit code outlast the client.
 
 use super::{
-    Response, service, stack,
+    Response, network, payload, service, stack,
     transaction::{PlanResult, Transaction},
 };
 use crate::{
     model::{
-        Addresses, ContainerLifecycle, HealthCheck, HealthTest, Labels, Mode, MountSource, RestartCondition,
-        Service, ServiceLifecycle, ServiceSpec, Slot, StackSpec, templates,
+        Addresses, ContainerLifecycle, HealthCheck, HealthTest, Labels, Mode, MountSource, PortSource,
+        RestartCondition, RoutingSpec, Service, ServiceLifecycle, ServiceSpec, Slot, StackSpec, templates,
     },
     request::rejection::{Rejection, RejectionCode},
     store::{StoreView, resolve},
@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 
 /// Limits a service's runs, including those that a lost client has not removed.
 const MAX_RUNS: u32 = 99;
-/// Leaves room for `-run-99` in a service's name.
-const MAX_STEM: usize = 56;
+/// Leaves room for `-run-99` in a service's name, and for a number in the names of its private objects.
+const MAX_STEM: usize = 52;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RunSource {
@@ -81,7 +81,7 @@ pub(super) fn start(
             id
         }
         RunSource::Inactive(file) => {
-            let (stack, file) = stack::add_missing_objects(tx, file)?;
+            let (stack, file) = stack::add_private_objects(tx, file, |origin| job_name(view, origin))?;
             let origin = if options.replica.is_none() {
                 file.services.values().next()
             } else {
@@ -96,10 +96,7 @@ pub(super) fn start(
             service::insert(tx, spec, Some((&stack, &file)))?
         }
     };
-    Ok(Response::Service {
-        id,
-        findings: Vec::new(),
-    })
+    Ok(Response::Service { id })
 }
 
 /// Returns whether this is a run that has not ended. A deploy leaves it alone.
@@ -108,6 +105,35 @@ pub(super) fn is_active(view: &StoreView, job: &Service) -> bool {
         && !view
             .tasks_of_service(&job.id)
             .any(|it| it.status.state.is_terminal())
+}
+
+/// Returns the name of a network, secret or config that exists only for a run's job.
+pub(super) fn private_name(job: &str, number: usize) -> String {
+    format!("{job}.{number}")
+}
+
+fn is_private(job: &str, name: &str) -> bool {
+    name.rsplit_once('.')
+        .is_some_and(|(stem, number)| stem == job && number.parse::<usize>().is_ok())
+}
+
+/// Deletes the objects that were created for a run's job, after the job itself.
+pub(super) fn delete_private_objects(tx: &mut Transaction<'_>, job: &Service) {
+    let name = &job.spec.name;
+    let view = tx.view.clone();
+    for payload in job.payloads.iter().filter_map(|key| view.payload(&key.payload)) {
+        if is_private(name, &payload.spec.name) && payload::users(&view, payload).is_empty() {
+            payload::delete(tx, payload);
+        }
+    }
+    for network in view
+        .networks()
+        .filter(|network| is_private(name, &network.spec.name))
+    {
+        if network.stack == job.stack && network::users(&view, network).is_empty() {
+            network::delete(tx, network);
+        }
+    }
 }
 
 fn invalid(message: String) -> Rejection {
@@ -154,16 +180,25 @@ fn use_data_of(view: &StoreView, spec: &mut ServiceSpec, origin: &Service, slot:
     }
 }
 
+fn job_name(view: &StoreView, origin: &str) -> PlanResult<String> {
+    let stem: String = origin.chars().take(MAX_STEM).collect();
+    let mut names = (1..=MAX_RUNS).map(|number| format!("{stem}-run-{number}"));
+    // The network of an earlier run stays until its task has left it.
+    let is_free = |name: &String| {
+        view.service_by_name(name).is_none()
+            && view
+                .networks()
+                .all(|network| !is_private(name, &network.spec.name))
+    };
+    names.find(is_free).ok_or_else(|| {
+        invalid(format!("service {origin} has {MAX_RUNS} runs"))
+            .with_hint("remove some with `shoal service rm`")
+    })
+}
+
 /// Leaves out everything through which the run could receive the service's traffic, unless the options ask for it.
 fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> PlanResult<ServiceSpec> {
-    let stem: String = origin.name.chars().take(MAX_STEM).collect();
-    let name = (1..=MAX_RUNS)
-        .map(|number| format!("{stem}-run-{number}"))
-        .find(|it| view.service_by_name(it).is_none());
-    let name = name.ok_or_else(|| {
-        invalid(format!("service {} has {MAX_RUNS} runs", origin.name))
-            .with_hint("remove some with `shoal service rm`")
-    })?;
+    let name = job_name(view, &origin.name)?;
     let mut task = origin.task.clone();
     (task.restart.condition, task.reservations) = (RestartCondition::None, Default::default());
     for network in &mut task.networks {
@@ -208,6 +243,10 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
     container.user = options.user.or(container.user.take());
     container.workdir = options.workdir.or(container.workdir.take());
     (container.tty, container.stdin_open) = (options.tty, options.awaits_client);
+    let is_published = |source: &&PortSource| {
+        options.publishes_ports && origin.ports.iter().any(|port| source.applies_to(port.target))
+    };
+    let sources = origin.routing.publish_from.iter().filter(is_published);
     Ok(ServiceSpec {
         name,
         lifecycle: ServiceLifecycle {
@@ -223,6 +262,10 @@ fn job_spec(view: &StoreView, origin: &ServiceSpec, options: &RunOptions) -> Pla
             origin.ports.clone()
         } else {
             Vec::new()
+        },
+        routing: RoutingSpec {
+            publish_from: Vec::from_iter(sources.cloned()),
+            ..RoutingSpec::default()
         },
         ..ServiceSpec::default()
     })

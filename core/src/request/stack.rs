@@ -8,15 +8,20 @@ mod names;
 mod networks;
 mod one_offs;
 mod options;
+mod origin;
 mod payloads;
+mod removal;
 mod report;
 
-pub(super) use inactive::add_missing_objects;
+pub(super) use inactive::add_private_objects;
 pub use options::DeployOptions;
+pub use origin::ProjectClaim;
+pub use removal::DownOptions;
+pub(super) use removal::{remove, take_down};
 pub(super) use report::complete_report;
 
 use super::{
-    Response, StackAction, StackChange, StackNetworkChange, endpoint, lifecycle, network, payload, service,
+    Response, StackAction, StackChange, StackNetworkChange, endpoint, lifecycle, service,
     transaction::{PlanResult, Transaction},
     volumes,
 };
@@ -27,17 +32,14 @@ use crate::{
         Labels, Meta, Network, Payload, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack, StackId,
         StackNetwork, StackPayload, StackSpec, StopOptions, TaskSpec,
     },
-    plan::{
-        dependencies::{self, completion},
-        rollback,
-    },
+    plan::{dependencies::completion, rollback},
     report::differences,
     request::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
-    review::{Finding, specs},
-    store::{ObjectKey, StoreView, resolve, stack_history},
+    review::specs,
+    store::{StoreView, resolve, stack_history},
 };
 use one_offs::Skip;
 use std::{
@@ -112,7 +114,7 @@ fn apply(
     deploy.networks(tx)?;
     deploy.generate_secrets(tx)?;
     deploy.payloads(tx)?;
-    let findings = deploy.services(tx)?;
+    deploy.services(tx)?;
     deploy.prune_networks(tx, options.prune);
     deploy.prune_payloads(tx, options.prune);
     let Deploy {
@@ -128,6 +130,7 @@ fn apply(
     // A forced update is an event. Storing it would make the next deploy of the same file look like a change.
     let services = stored.services.values_mut();
     services.for_each(|service| service.task.force_update = 0);
+    let origin = origin::after_deploy(tx, &stored.name, options.project.as_ref())?;
     if !tx.is_empty() || old.as_ref().is_none_or(|old| old.spec != stored) {
         let history = old
             .as_ref()
@@ -141,6 +144,13 @@ fn apply(
             history: history.unwrap_or_default(),
             maintenance: old.as_ref().and_then(|stack| stack.maintenance.clone()),
             deployed_at: None,
+            origin,
+        });
+    } else if let Some(old) = old.filter(|old| old.origin != origin && tx.version >= format::SAFE_CHANGES) {
+        tx.put(Stack {
+            origin,
+            deployed_at: Some(old.deploy_time()),
+            ..Stack::clone(&old)
         });
     }
     Ok(Response::Stack {
@@ -148,70 +158,6 @@ fn apply(
         id,
         networks,
         changes,
-        findings,
-    })
-}
-
-pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Response> {
-    let stack = resolve::stack(tx.base(), reference)?;
-    tx.delete(ObjectKey::Stack(stack.id.clone()));
-    let mut changes = Vec::new();
-    let services = stack_services(tx.base(), &stack.id);
-    let mut removals = dependencies::removals(&services, tx.now);
-    for service in services {
-        match removals.remove(&service.id) {
-            // The planner removes the service after its dependents.
-            Some(removal) => {
-                service::delete_logins(tx, &service);
-                tx.put(Service {
-                    removal: Some(removal),
-                    ..Service::clone(&service)
-                });
-            }
-            None => service::delete(tx, &service),
-        }
-        changes.push(change(&service, StackAction::Remove, Vec::new()));
-    }
-    let mut networks = Vec::new();
-    for network in own_networks(tx.base(), &stack.id) {
-        let users = network::users(&tx.view, &network);
-        if users.is_empty() {
-            network::delete(tx, &network);
-            networks.push(network_change(&network, StackAction::Remove, Vec::new()));
-        } else {
-            let detail = format!(
-                "still used by {}; it no longer belongs to a stack",
-                network::format_users(&users)
-            );
-            networks.push(network_change(&network, StackAction::Keep, vec![detail]));
-            let mut next = Network::clone(&network);
-            next.stack = None;
-            tx.put(next);
-        }
-    }
-    let in_use = payload::in_use(&tx.view);
-    for payload in own_payloads(tx.base(), &stack.id) {
-        // One that the file declares as external may have been its own in an earlier deploy.
-        let external = StackPayload::External(payload.spec.name.clone());
-        let is_external = stack
-            .spec
-            .payloads(payload.spec.kind)
-            .values()
-            .any(|it| *it == external);
-        if !in_use.contains(&payload.id) && !is_external && payloads::is_reproducible(stack, &payload) {
-            payload::delete(tx, &payload);
-        } else {
-            let mut next = Payload::clone(&payload);
-            next.stack = None;
-            tx.put(next);
-        }
-    }
-    Ok(Response::Stack {
-        id: stack.id.clone(),
-        networks,
-        changes,
-        settings: Vec::new(),
-        findings: Vec::new(),
     })
 }
 
@@ -241,6 +187,7 @@ pub(super) fn from_label(tx: &mut Transaction<'_>, name: &str, labels: &Labels) 
         deployed: BTreeMap::new(),
         maintenance: None,
         deployed_at: None,
+        origin: None,
     };
     tx.put(stack.clone());
     Some(stack)
@@ -292,7 +239,11 @@ fn own_payloads(view: &StoreView, id: &StackId) -> Vec<Arc<Payload>> {
 }
 
 fn stack_services(view: &StoreView, id: &StackId) -> Vec<Arc<Service>> {
-    view.services_of_stack(id).cloned().collect()
+    let services = view.services_of_stack(id);
+    services
+        .filter(|service| service.removal.is_none())
+        .cloned()
+        .collect()
 }
 
 fn own_networks(view: &StoreView, id: &StackId) -> Vec<Arc<Network>> {
@@ -318,7 +269,7 @@ struct Deploy<'a> {
 
 impl Deploy<'_> {
     /// Creates, updates, starts and prunes the services.
-    fn services(&mut self, tx: &mut Transaction<'_>) -> PlanResult<Vec<Finding>> {
+    fn services(&mut self, tx: &mut Transaction<'_>) -> PlanResult<()> {
         let stored = self.spec;
         let prune = self.options.prune;
         let desired = stored.services.values().map(|service| &service.name);
@@ -341,19 +292,18 @@ impl Deploy<'_> {
         tx.pending = selected.into_iter().map(|service| service.id.clone()).collect();
         tx.stack = tx.pending.clone();
         endpoint::reserve_static_addresses(tx, stored);
-        let mut findings = Vec::new();
         for (name, service) in stored
             .services
             .iter()
             .filter(|(_, service)| is_selected(&service.name))
         {
-            findings.extend(specs::findings(service));
+            tx.findings.extend(specs::findings(service));
             self.service(tx, name, service)?;
         }
         self.repeat_migrations(tx)?;
         self.restart_dependents(tx)?;
         self.start_services(tx);
-        for service in unselected.iter().filter(|service| service.removal.is_none()) {
+        for service in &unselected {
             self.changes.push(change(
                 service,
                 StackAction::Keep,
@@ -364,7 +314,7 @@ impl Deploy<'_> {
             self.report_undeclared(&service, prune);
         }
         self.limit_stops(tx);
-        Ok(findings)
+        Ok(())
     }
 
     fn service(&mut self, tx: &mut Transaction<'_>, name: &str, spec: &ServiceSpec) -> PlanResult<()> {
@@ -434,6 +384,14 @@ impl Deploy<'_> {
         } else {
             StackAction::Keep
         };
+        if action == StackAction::Update
+            && tx
+                .view
+                .service(&current.id)
+                .is_some_and(|job| job.automation.job.on_demand)
+        {
+            details.push(format!("does not run until `shoal job run {}`", spec.name));
+        }
         details.extend(differences::route_secrets(tx.base(), &tx.view, &current.spec));
         self.changes.push(change(current, action, details));
         Ok(())

@@ -101,10 +101,12 @@ fn kinds(changes: &[Change]) -> Vec<crate::store::ObjectKind> {
 fn only_task_changes_create_revision() {
     use crate::store::ObjectKind::{Revision, Service};
     let mut world = World::new();
-    let created = world.execute(&Request::CreateService { spec: web() });
-    let Response::Service { findings, .. } = created else {
-        panic!("{created:?}");
-    };
+    let request = Box::new(Request::CreateService { spec: web() });
+    let created = world.execute(&Request::Gated {
+        gate: Gate::default(),
+        request,
+    });
+    let findings = created.into_parts().1.findings;
     assert_eq!(findings.len(), 1, "not pinned: {findings:?}");
     for (expect, force, change) in [
         (vec![], false, (|_| {}) as fn(&mut ServiceSpec)),

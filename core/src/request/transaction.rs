@@ -9,6 +9,7 @@ use crate::{
     model::{IdGen, NodeId, Timestamp, WallTime},
     plan::allocator::{AddressAllocator, PendingServices, RequestedPorts, UsedSubnets},
     request::rejection::Rejection,
+    review::Finding,
     store::{Change, ENTRY_VERSION, Object, ObjectKey, StoreView, format},
 };
 use std::collections::BTreeMap;
@@ -32,6 +33,8 @@ pub(super) struct Transaction<'a> {
     pub(super) requested_ports: RequestedPorts,
     /// Set for a rollback, whose updates start no canaries.
     pub(super) skips_canaries: bool,
+    /// The findings that follow from the request itself, and not from its changes.
+    pub(super) findings: Vec<Finding>,
     pub(super) ids: &'a mut IdGen,
     pub(super) now: Timestamp,
     pub(super) wall: WallTime,
@@ -52,6 +55,7 @@ impl<'a> Transaction<'a> {
             stack: PendingServices::new(),
             requested_ports: RequestedPorts::new(),
             skips_canaries: false,
+            findings: Vec::new(),
             ids: ctx.ids,
             now: ctx.now,
             wall: ctx.wall,
@@ -83,6 +87,16 @@ impl<'a> Transaction<'a> {
         self.view.delete(&key);
         let exists = self.base.get(&key).is_some();
         self.record(key.clone(), exists.then_some(Change::Delete(key)));
+    }
+
+    /// Runs a step on the transaction's present state, and discards its changes.
+    pub(super) fn rehearse(
+        &self,
+        step: impl FnOnce(&mut Transaction<'_>) -> PlanResult<()>,
+    ) -> PlanResult<()> {
+        let mut ids = IdGen::from_number(0);
+        let mut context = RequestContext::for_dry_run(&self.view, &mut ids, self.wall);
+        step(&mut Transaction::new(&self.view, &mut context))
     }
 
     pub(super) fn used_subnets(&mut self) -> &mut UsedSubnets {

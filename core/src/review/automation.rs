@@ -8,6 +8,7 @@ use crate::{
         orchestrator::{sharing, tasks::is_live},
         scheduler::{affinity::AffinityRules, filter::cores, label_value},
     },
+    request::advice::Advice,
     store::StoreView,
 };
 use std::sync::Arc;
@@ -105,8 +106,10 @@ fn broken_rule(view: &StoreView, service: &Service) -> Option<String> {
     tasks.find_map(|task| {
         let node = view.node(task.node.as_ref()?)?;
         Some(format!(
-            "its task on {} is not {}, which may leave no node for a replacement; `shoal service update --force {}` places it again",
-            node.name(), rules.describe_broken(node)?, service.spec.name
+            "its task on {} is not {}, which may leave no node for a replacement{}",
+            node.name(),
+            rules.describe_broken(node)?,
+            Advice::ForceUpdate(service).offer(view, "; ", " places it again")
         ))
     })
 }

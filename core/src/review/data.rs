@@ -12,7 +12,7 @@ pub(crate) use mounts::is_system;
 pub use mounts::is_system_folder;
 pub use policies::{of_driver, of_store, of_volume_policy};
 
-use super::{Finding, FindingCode, by_name};
+use super::{Finding, FindingCode, Intent, Transition, by_name, drains};
 use crate::{
     data::{
         host_paths,
@@ -20,7 +20,7 @@ use crate::{
     },
     model::{DataName, HostPath, Node, NodeId, Service, ServiceId, Slot, Stack, StackId, VolumeDriver},
     request::rejection::{Rejection, RejectionCode},
-    store::StoreView,
+    store::{Change, Object, StoreView},
 };
 use mounts::DataMount;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,7 +79,9 @@ pub struct DataReview<'a> {
     services: Vec<&'a Service>,
     /// The services that may share data with `services`, including those.
     peers: Vec<&'a Service>,
-    is_deploy: bool,
+    /// The old state of the services that the request may have changed.
+    old_services: Vec<&'a Service>,
+    intent: Intent<'a>,
 }
 
 impl<'a> DataReview<'a> {
@@ -93,24 +95,94 @@ impl<'a> DataReview<'a> {
             stack: Some(stack),
             peers: services.clone(),
             services,
-            is_deploy: true,
+            old_services: before.services_of_stack(&stack.id).map(AsRef::as_ref).collect(),
+            intent: Intent::Deploy {
+                stack: &stack.spec.name,
+                left_out: None,
+            },
         })
     }
 
-    pub fn of_service(before: &'a StoreView, after: &'a StoreView, id: &ServiceId) -> Option<Self> {
-        let service: &Service = after.service(id)?;
-        let whole = service
-            .stack
-            .as_ref()
-            .and_then(|id| Self::of_stack(before, after, id));
-        let (stack, peers) = whole.map_or((None, vec![service]), |it| (it.stack, it.peers));
+    /// Returns the reviews that a request needs: one for a stack that it deploys, or else one for each service that it affects.
+    pub fn of(change: &Transition<'a>) -> Vec<Self> {
+        let Transition {
+            before,
+            after,
+            intent,
+            ..
+        } = *change;
+        if let Some(stack) = change.stack {
+            let review = Self::of_stack(before, after, &stack.id);
+            return Vec::from_iter(review.map(|review| Self { intent, ..review }));
+        }
+        if intent == Intent::Literal {
+            return Vec::new();
+        }
+        let mut ids = BTreeSet::new();
+        for entry in change.changes {
+            match (before.get(&entry.key()), entry) {
+                (_, Change::Put(Object::Service(service))) => drop(ids.insert(service.id.clone())),
+                (Some(Object::Service(service)), _) => drop(ids.insert(service.id.clone())),
+                (Some(Object::Task(task)), _) => drop(ids.insert(task.service.clone())),
+                (Some(Object::Node(old)), Change::Put(Object::Node(new))) => {
+                    ids.extend(drains::displaced(after, &old, new).map(|task| task.service.clone()));
+                }
+                _ => {}
+            }
+        }
+        ids.iter().filter_map(|id| Self::of_service(change, id)).collect()
+    }
+
+    fn of_service(change: &Transition<'a>, id: &ServiceId) -> Option<Self> {
+        let Transition {
+            before,
+            after,
+            intent,
+            ..
+        } = *change;
+        let old = before.service(id).map(AsRef::as_ref);
+        let new = after
+            .service(id)
+            .map(AsRef::as_ref)
+            .filter(|new| new.removal.is_none());
+        if old.or(new)?.spec.own.is_some() {
+            return None;
+        }
+        // A stop or a drain changes no setting, so only the fate of the anonymous volumes is of interest.
+        let has_new_spec = |new: &&Service| {
+            matches!(intent, Intent::Edit | Intent::RollBackService)
+                || old.is_some_and(|old| {
+                    !old.is_stopped() && !new.is_stopped() && old.spec.mode != new.spec.mode
+                })
+        };
+        let service = new.filter(has_new_spec);
+        let whole = service.and_then(|service| Self::of_stack(before, after, service.stack.as_ref()?));
+        let (stack, peers) = whole.map_or((None, Vec::from_iter(service)), |whole| {
+            (whole.stack, whole.peers)
+        });
         Some(Self {
             before,
             after,
             stack,
-            services: vec![service],
+            services: Vec::from_iter(service),
+            old_services: Vec::from_iter(old),
             peers,
-            is_deploy: false,
+            intent,
+        })
+    }
+
+    /// Returns whether the deploy's file has services that are not deployed, whose mounts are therefore unknown.
+    fn lacks_services(&self) -> bool {
+        let Intent::Deploy {
+            left_out: Some(left_out),
+            ..
+        } = self.intent
+        else {
+            return false;
+        };
+        left_out.iter().any(|key| {
+            self.stack
+                .is_none_or(|stack| !stack.spec.services.contains_key(key))
         })
     }
 
@@ -252,7 +324,7 @@ fn describe_import(name: &str, node: &Node, dir: &str) -> String {
 }
 
 /// Returns the warnings for removing a node. Tasks keep waiting for data that has a backup, and start without the rest.
-pub fn of_node_removal(view: &StoreView, node: &Node) -> Vec<String> {
+pub fn of_node_removal(view: &StoreView, node: &Node) -> Vec<Finding> {
     let has_backup = |name: &str| {
         let replica = view.cluster_volume(name).and_then(|it| it.replica_on(&node.id));
         replica.is_some_and(|(_, it)| it.backup.last.is_some())
@@ -278,12 +350,13 @@ pub fn of_node_removal(view: &StoreView, node: &Node) -> Vec<String> {
         }
     }
     let describe = |(name, services): (String, BTreeSet<&str>)| {
-        format!(
+        let message = format!(
             "{} stays on the disk of {} and has no backup, so the tasks of {} that used it start with an empty one",
             subject(&name),
             node.name(),
             Vec::from_iter(services).join(", ")
-        )
+        );
+        FindingCode::DataAbandoned.about(name, message)
     };
     lost.into_iter().map(describe).collect()
 }

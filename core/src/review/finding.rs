@@ -12,7 +12,7 @@ pub enum Level {
     Note,
     /// The result is probably not intended.
     Warning,
-    /// The stack loses data, backups, a route or a route's protection.
+    /// The stack loses data, backups, a route or a protection, or something runs that must not.
     Loss,
 }
 
@@ -33,7 +33,30 @@ pub enum FindingCode {
     BackupsEnded,
     RetentionShortened,
     RouteRemoved,
+    /// More clients can reach a path.
     RouteUnprotected,
+    /// More clients can reach a port.
+    PortOpened,
+    /// A job runs because its schedule was removed.
+    UnscheduledRun,
+    /// The stack's name belongs to another project.
+    OtherProject,
+    /// The shell replaces a value in the file of a target's variables.
+    VariableOverridden,
+    /// A job runs again, although the request is about something else.
+    JobRepeated,
+    /// The replicas of a service must leave their node, and no other can take them.
+    ServiceStops,
+    /// A deploy leaves a service on its earlier release.
+    ServiceLeftOut,
+    /// The cluster cannot keep a setting while its stack or job is removed.
+    SettingForgotten,
+    /// A volume is deleted only when its node returns.
+    DeletionDelayed,
+    /// Data stays on a node that leaves the cluster.
+    DataAbandoned,
+    /// Files end with their container.
+    FilesTemporary,
     /// A volume starts empty, although Docker or a backup has files for it.
     StartsEmpty,
     /// Data is mounted at another path, although the program and its settings are unchanged.
@@ -61,6 +84,8 @@ pub enum FindingCode {
     /// An anonymous volume will tie its service to a node.
     TiedToNode,
     UnpinnedImage,
+    /// A setting from before a removal still applies.
+    Remembered,
     /// A setting works differently than in other tools.
     Remark,
 }
@@ -68,6 +93,8 @@ pub enum FindingCode {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Finding {
     pub code: FindingCode,
+    /// That of the code, unless the request names this result.
+    pub level: Level,
     /// The name of the service, data or route.
     pub subject: String,
     /// A sentence that needs no context, with the remedy if there is one.
@@ -98,6 +125,7 @@ impl FindingCode {
     pub fn about(self, subject: impl Into<String>, message: impl Into<String>) -> Finding {
         Finding {
             code: self,
+            level: self.level(),
             subject: subject.into(),
             message: message.into(),
         }
@@ -115,6 +143,17 @@ impl FindingCode {
             Self::RetentionShortened => ("retention-shortened", Level::Loss),
             Self::RouteRemoved => ("route-removed", Level::Loss),
             Self::RouteUnprotected => ("route-unprotected", Level::Loss),
+            Self::PortOpened => ("port-opened", Level::Loss),
+            Self::UnscheduledRun => ("unscheduled-run", Level::Loss),
+            Self::OtherProject => ("other-project", Level::Loss),
+            Self::VariableOverridden => ("variable-overridden", Level::Loss),
+            Self::JobRepeated => ("job-repeated", Level::Warning),
+            Self::ServiceStops => ("service-stops", Level::Warning),
+            Self::ServiceLeftOut => ("service-left-out", Level::Warning),
+            Self::SettingForgotten => ("setting-forgotten", Level::Warning),
+            Self::DeletionDelayed => ("deletion-delayed", Level::Warning),
+            Self::DataAbandoned => ("data-abandoned", Level::Warning),
+            Self::FilesTemporary => ("files-temporary", Level::Warning),
             Self::StartsEmpty => ("starts-empty", Level::Warning),
             Self::MountMoved => ("mount-moved", Level::Warning),
             Self::DataSplit => ("data-split", Level::Warning),
@@ -131,6 +170,7 @@ impl FindingCode {
             Self::DataUnused => ("data-unused", Level::Note),
             Self::TiedToNode => ("tied-to-node", Level::Note),
             Self::UnpinnedImage => ("unpinned-image", Level::Note),
+            Self::Remembered => ("remembered", Level::Note),
             Self::Remark => ("remark", Level::Note),
         }
     }
@@ -151,19 +191,29 @@ impl Gate {
         }
     }
 
+    /// Returns the gate that refuses what either of the two refuses, unless the user has accepted it.
+    #[must_use]
+    pub fn and(mut self, other: &Self) -> Self {
+        self.refuses = self.refuses.into_iter().chain(other.refuses).min();
+        self.accepted.extend(other.accepted.iter().cloned());
+        self.client_format = self.client_format.or(other.client_format);
+        self
+    }
+
+    pub fn refuses(&self, finding: &Finding) -> bool {
+        self.refuses.is_some_and(|level| finding.level >= level)
+            && !self
+                .accepted
+                .contains(&(finding.code.name().to_owned(), finding.subject.clone()))
+    }
+
     pub fn check(&self, findings: &[Finding]) -> Result<(), Rejection> {
-        let refused = findings.iter().filter(|finding| {
-            self.refuses.is_some_and(|level| finding.code.level() >= level)
-                && !self
-                    .accepted
-                    .contains(&(finding.code.name().to_owned(), finding.subject.clone()))
-        });
+        let refused = findings.iter().filter(|finding| self.refuses(finding));
         let quoted = Finding::messages(refused.take(MAX_QUOTED).cloned());
         if quoted.is_empty() {
             return Ok(());
         }
         let message = format!("the review refuses this change: {}", quoted.join("; "));
-        Err(Rejection::new(RejectionCode::InUse, message)
-            .with_hint("nothing was changed; --plan lists all findings"))
+        Err(Rejection::new(RejectionCode::Unconfirmed, message).with_hint("nothing was changed"))
     }
 }

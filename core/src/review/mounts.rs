@@ -35,7 +35,7 @@ struct MountedData<'a> {
 struct Arrivals<'a> {
     all: Vec<MountedData<'a>>,
     files: BTreeSet<PathBuf>,
-    /// The index of the first writable mount at each target.
+    /// The index of the first writable mount at each target. A service that returns to its own data succeeds no other.
     by_target: BTreeMap<&'a Path, usize>,
 }
 
@@ -163,7 +163,7 @@ fn replacement(change: &Transition<'_>, old: &MountedData<'_>, new: &MountedData
     let kind = if new.is_new(change.before) { "the new " } else { "" };
     let remedy = match old.mount.source {
         // A volume that binds a folder is that folder, whatever its name is.
-        MountSource::Volume { .. } if !change.is_rollback && DataName::parse(&old.name).is_volume() => {
+        MountSource::Volume { .. } if !change.is_rollback() && DataName::parse(&old.name).is_volume() => {
             format!("; to keep using them, mount a volume with `name: {}`", old.name)
         }
         MountSource::Volume { .. }
@@ -182,7 +182,7 @@ fn replacement(change: &Transition<'_>, old: &MountedData<'_>, new: &MountedData
 fn empty_start(change: &Transition<'_>, new: &MountedData<'_>) -> Option<Finding> {
     let view = change.before;
     let service = &new.service.spec.name;
-    if change.is_rollback {
+    if change.is_rollback() {
         let message = format!("{service} returns to {new}, which no longer exists and starts empty");
         return Some(FindingCode::DataReplaced.about(&new.name, message));
     }
@@ -232,7 +232,9 @@ fn left_since_removal(change: &Transition<'_>, arrivals: &Arrivals<'_>) -> BTree
         .flat_map(|node| &node.data);
     let findings = records.filter_map(|(name, record)| {
         let writer = record.writers.keys().find(|writer| has_successor(writer))?;
-        if record.missing || VolumeSlot::of_volume(name).is_some() || record.writers.keys().any(|writer| exists(view, writer)) || is_mounted(name) {
+        let is_present = |writer: &String| exists(view, writer) || change.leaves_out(writer);
+        let has_writer = record.writers.keys().any(is_present);
+        if record.missing || VolumeSlot::of_volume(name).is_some() || has_writer || is_mounted(name) {
             return None;
         }
         let noun = volumes::noun(name);
@@ -272,9 +274,10 @@ impl<'a> Arrivals<'a> {
             .enumerate()
             .rev()
             .filter(|(_, data)| !data.mount.read_only);
+        let successors = writable.clone().filter(|(_, data)| !data.is_own(change.before));
         Self {
-            files: writable.clone().map(|(_, data)| data.files.clone()).collect(),
-            by_target: writable.map(|(index, data)| (data.target(), index)).collect(),
+            files: writable.map(|(_, data)| data.files.clone()).collect(),
+            by_target: successors.map(|(index, data)| (data.target(), index)).collect(),
             all,
         }
     }
@@ -324,6 +327,12 @@ impl<'a> MountedData<'a> {
     /// Returns whether this is a volume that a node has yet to create.
     fn is_new(&self, view: &StoreView) -> bool {
         self.is_local && DataName::parse(&self.name).is_new_volume(view)
+    }
+
+    /// Returns whether a service of this name has written to the data before.
+    fn is_own(&self, view: &StoreView) -> bool {
+        let mut records = view.nodes().filter_map(|node| identity::record(node, &self.name));
+        records.any(|record| record.writers.contains_key(&self.service.spec.name))
     }
 
     fn may_be_filled(&self, view: &StoreView) -> bool {

@@ -1,34 +1,26 @@
-//! Finds the routes that a deploy removes, and the ways that a change opens around a route's authentication or allow list.
+//! Finds the routes that a deploy removes, and the paths that more clients can reach after a request than before.
 
-use super::{Finding, FindingCode, Transition};
+use super::{Finding, FindingCode, Level, Transition, ports::admits_all_of};
 use crate::{
-    model::{HttpRoute, Protocol, Service},
+    model::{ANY_HOST, HttpRoute, Protocol, Service},
     routing::routes,
     store::StoreView,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The routes of a cluster, by host.
+struct Sites<'a>(BTreeMap<&'a str, Vec<(&'a Service, &'a HttpRoute)>>);
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
-    let kept = BTreeSet::from_iter(change.written().flat_map(routes::of_service).map(HttpRoute::key));
-    let mut findings = Vec::new();
-    for service in change.replaced() {
-        let name = &service.spec.name;
-        let current = change
-            .after
-            .service(&service.id)
-            .map_or(&[][..], |new| routes::of_service(new));
-        for route in routes::of_service(service)
-            .iter()
-            .filter(|route| !current.contains(route))
-        {
-            let subject = format!("{}{}", route.host, route.path);
-            if let Some(text) = route
-                .is_private()
-                .then(|| lost_protection(change.after, route))
-                .flatten()
-            {
-                findings.push(FindingCode::RouteUnprotected.about(subject, format!("{name}: {text}")));
-            } else if change.stack.is_some() && !kept.contains(&route.key()) {
+    let mut findings = opened_paths(change);
+    if change.stack.is_some() {
+        let kept = BTreeSet::from_iter(change.written().flat_map(routes::of_service).map(HttpRoute::key));
+        let removed = change
+            .replaced()
+            .flat_map(routes::of_service)
+            .filter(|route| !kept.contains(&route.key()));
+        for subject in removed.map(subject) {
+            if findings.iter().all(|finding| finding.subject != subject) {
                 findings.push(
                     FindingCode::RouteRemoved.about(&subject, format!("this removes the route {subject}")),
                 );
@@ -37,41 +29,154 @@ pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
     }
     for service in change.written() {
         let name = &service.spec.name;
-        findings.extend(
-            open_port(service).map(|text| FindingCode::RouteBypassed.about(name, format!("{name}: {text}"))),
-        );
+        let Some((route, text)) = open_port(service) else {
+            continue;
+        };
+        let was_protected = change.before.service(&service.id).is_some_and(|old| {
+            open_port(old).is_none()
+                && routes::of_service(old)
+                    .iter()
+                    .any(|other| other.is_private() && other.port == route.port)
+        });
+        let level = if was_protected {
+            Level::Loss
+        } else {
+            Level::Warning
+        };
+        findings.push(Finding {
+            level,
+            ..FindingCode::RouteBypassed.about(name, format!("{name}: {text}"))
+        });
     }
     findings
 }
 
-/// Compares a former route with the one that now serves its path.
-fn lost_protection(view: &StoreView, old: &HttpRoute) -> Option<String> {
-    let candidates = routes::all(view)
-        .map(|(_, it)| it)
-        .filter(|it| it.host == old.host && it.covers(&old.path));
-    let new = candidates
-        .max_by_key(|it| it.specificity())
-        .filter(|it| it.redirect.is_none())?;
-    let lost = if old.has_auth() && !new.has_auth() {
-        "authentication"
-    } else {
-        (!old.options.allow.is_empty() && new.options.allow.is_empty()).then_some("allow list")?
-    };
-    Some(format!("{old} loses its {lost}"))
+fn subject(route: &HttpRoute) -> String {
+    format!("{}{}", route.host, route.path)
 }
 
-fn open_port(service: &Service) -> Option<String> {
-    if !service.spec.routing.publish_from.is_empty() {
-        return None;
+/// Compares the routes that serve a request before and after, at each path where a route comes, goes or changes.
+fn opened_paths(change: &Transition<'_>) -> Vec<Finding> {
+    let mut changed = Vec::new();
+    let ids = change
+        .replaced()
+        .chain(change.written())
+        .map(|service| &service.id);
+    for id in BTreeSet::from_iter(ids) {
+        let [old, new] = [change.before, change.after].map(|view| {
+            view.service(id)
+                .map_or(&[][..], |service| routes::of_service(service))
+        });
+        changed.extend(old.iter().filter(|route| !new.contains(route)));
+        changed.extend(new.iter().filter(|route| !old.contains(route)));
     }
-    let ports = service.spec.ports.iter();
-    let ports =
-        ports.filter(|it| it.protocol == Protocol::Tcp && it.host_ip.is_none_or(|it| it.is_unspecified()));
+    if changed.is_empty() {
+        return Vec::new();
+    }
+    let [before, after] = [change.before, change.after].map(Sites::of);
+    let mut findings = BTreeMap::new();
+    for route in changed {
+        let host = &route.host;
+        // A host that loses its last route falls to a wildcard, which may divide its paths differently.
+        let others = [&before, &after]
+            .into_iter()
+            .filter_map(|sites| sites.site(host))
+            .flatten();
+        let inner = others
+            .filter(|(_, other)| other.host != *host)
+            .map(|(_, other)| other);
+        let paths = inner
+            .chain([&route])
+            .flat_map(|route| [route.path.clone(), format!("{}/-", route.path)]);
+        for path in paths {
+            // A wildcard does not protect a host that gets routes of its own.
+            let old = before.serving(host, &path).filter(|(_, old)| old.host == *host);
+            let (Some((service, old)), Some((_, new))) = (old, after.serving(host, &path)) else {
+                continue;
+            };
+            let Some(loss) = describe_loss(old, new) else {
+                continue;
+            };
+            let name = &service.spec.name;
+            let (subject, message) = if after
+                .serving(host, &old.path)
+                .is_some_and(|(_, kept)| kept == old)
+            {
+                (subject(new), format!("{name}: at {new}, {old} {loss}"))
+            } else {
+                (subject(old), format!("{name}: {old} {loss}"))
+            };
+            findings
+                .entry(subject.clone())
+                .or_insert_with(|| FindingCode::RouteUnprotected.about(subject, message));
+        }
+    }
+    findings.into_values().collect()
+}
+
+fn describe_loss(old: &HttpRoute, new: &HttpRoute) -> Option<&'static str> {
+    if new.redirect.is_some() {
+        None
+    } else if old.has_auth() && !new.has_auth() {
+        Some("loses its authentication")
+    } else if admits_all_of(&old.options.allow, &new.options.allow) {
+        None
+    } else if new.options.allow.is_empty() {
+        Some("loses its allow list")
+    } else {
+        Some("opens to clients outside its allow list")
+    }
+}
+
+/// Returns a private route whose port is also open to everybody, and describes that.
+fn open_port(service: &Service) -> Option<(&HttpRoute, String)> {
+    let is_open = |target: u16| {
+        let mut ports = service
+            .spec
+            .ports
+            .iter()
+            .filter(|port| port.protocol == Protocol::Tcp && port.target == target);
+        ports.any(|port| port.host_ip.is_none_or(|address| address.is_unspecified()))
+            && !service
+                .spec
+                .routing
+                .publish_from
+                .iter()
+                .any(|source| source.applies_to(target))
+    };
     let route = routes::of_service(service)
         .iter()
-        .find(|route| route.is_private() && ports.clone().any(|it| it.target == route.port))?;
-    Some(format!(
+        .find(|route| route.is_private() && is_open(route.port))?;
+    let text = format!(
         "port {} is also published, which bypasses the protection of {route}; remove it, or set publish_from",
         route.port
-    ))
+    );
+    Some((route, text))
+}
+
+impl<'a> Sites<'a> {
+    fn of(view: &'a StoreView) -> Self {
+        let mut sites = BTreeMap::<_, Vec<_>>::new();
+        for (service, route) in routes::all(view) {
+            sites
+                .entry(route.host.as_str())
+                .or_default()
+                .push((service, route));
+        }
+        Self(sites)
+    }
+
+    /// Finds the routes of a host as a proxy does.
+    fn site(&self, host: &str) -> Option<&Vec<(&'a Service, &'a HttpRoute)>> {
+        let wildcard = || self.0.get(format!("*.{}", host.split_once('.')?.1).as_str());
+        self.0
+            .get(host)
+            .or_else(wildcard)
+            .or_else(|| self.0.get(ANY_HOST))
+    }
+
+    fn serving(&self, host: &str, path: &str) -> Option<(&'a Service, &'a HttpRoute)> {
+        let candidates = self.site(host)?.iter().filter(|(_, route)| route.covers(path));
+        candidates.max_by_key(|(_, route)| route.specificity()).copied()
+    }
 }

@@ -20,7 +20,7 @@ pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
 }
 
 /// Returns the warning for giving a secret another value by name.
-pub fn of_rotation(view: &StoreView, payload: &Payload) -> Option<Finding> {
+pub(crate) fn of_rotation(view: &StoreView, payload: &Payload) -> Option<Finding> {
     if !payload.spec.is_generated() {
         return None;
     }

@@ -84,6 +84,7 @@ fn is_service_status_change(old: &Service, new: &Service) -> bool {
         awaits_dependencies: _,
         volume_nodes: _,
         automation: _,
+        pending: _,
     } = new;
     old.revision == *revision
         && old.spec == *spec

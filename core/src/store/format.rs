@@ -24,6 +24,9 @@ pub const PREVIOUS_RELEASE: u32 = 19;
 /// The first format in which replicas keep their anonymous volumes, and in which `volume undelete` can replace a volume.
 pub const KEPT_DATA: u32 = 20;
 
+/// The first format in which a stack's name remembers, and in which the leader stops and restarts services in order.
+pub const SAFE_CHANGES: u32 = 20;
+
 /// The number of the previous release, for messages.
 pub const PREVIOUS_RELEASE_NAME: &str = "0.4";
 
@@ -49,11 +52,11 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
         return object;
     }
     match &mut object {
-        Object::Cluster(cluster) => Arc::make_mut(cluster)
-            .status
-            .alerts
-            .values_mut()
-            .for_each(reduce_part),
+        Object::Cluster(cluster) => {
+            let status = &mut Arc::make_mut(cluster).status;
+            status.alerts.values_mut().for_each(reduce_part);
+            status.stacks.clear();
+        }
         Object::Node(node) => {
             let node = Arc::make_mut(node);
             reduce_part(&mut node.status);
@@ -69,7 +72,12 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
                 }
             }
         }
-        Object::Service(service) => Arc::make_mut(service).update.iter_mut().for_each(reduce_part),
+        Object::Service(service) => {
+            let service = Arc::make_mut(service);
+            service.update.iter_mut().for_each(reduce_part);
+            service.pending = None;
+            service.automation.job.on_demand = false;
+        }
         Object::Task(task) => {
             let task = Arc::make_mut(task);
             task.wait.iter_mut().for_each(reduce_part);
@@ -77,6 +85,7 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
         }
         Object::Stack(stack) => {
             let stack = Arc::make_mut(stack);
+            stack.origin = None;
             let earlier = stack.history.iter_mut().map(|revision| &mut revision.spec);
             for spec in earlier.chain([&mut stack.spec]) {
                 spec.external_volumes.clear();

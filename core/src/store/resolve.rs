@@ -301,6 +301,7 @@ mod tests {
 
     fn new_service(ids: &mut IdGen, name: &str) -> Service {
         Service {
+            pending: None,
             id: ServiceId::mint(ids),
             meta: Meta::default(),
             spec: ServiceSpec {

@@ -60,6 +60,7 @@ fn port(flavour: usize) -> PublishedPort {
 
 fn service(n: usize, flavour: usize) -> Service {
     Service {
+        pending: None,
         id: id(n),
         meta: Meta::default(),
         spec: ServiceSpec {
@@ -188,6 +189,7 @@ fn put(kind: usize, n: usize, flavour: usize) -> Change {
         }
         .into(),
         3 => Stack {
+            origin: None,
             id: id(n),
             meta: Meta::default(),
             spec: StackSpec {

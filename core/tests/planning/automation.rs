@@ -10,11 +10,7 @@ mod rebalancing;
 mod schedules;
 
 use super::world::{self, World};
-use shoal_core::{
-    model::*,
-    report::explain,
-    request::{Request, Response},
-};
+use shoal_core::{model::*, report::explain, request::Request};
 use std::{sync::Arc, time::Duration};
 
 /// Returns a cluster with one node for each letter, which is its zone.
@@ -162,9 +158,7 @@ fn likely_mistakes_cause_warnings() {
             &["at most 4", "no node has", "is not apart from db"],
         ),
     ] {
-        let Ok(Response::Service { findings, .. }) = world.request(&request) else {
-            panic!("{request:?}")
-        };
+        let findings = world.findings(&request);
         let warnings = shoal_core::review::Finding::messages(findings);
         assert!(
             parts.iter().all(|part| warnings.concat().contains(part)),

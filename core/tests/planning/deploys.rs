@@ -9,7 +9,7 @@ use shoal_core::{
         rejection::{Rejection, RejectionCode},
     },
     review::{
-        Finding,
+        Finding, Review,
         data::{DataReview, NodeSurvey, Survey, SurveyedPath, of_node_removal},
     },
     store::Change,
@@ -54,10 +54,7 @@ fn with_secret(password: &str) -> StackSpec {
 fn deploys_and_rollbacks_list_settings_without_secrets() {
     let mut world = cluster(1);
     let mut report = |request: Request| {
-        let Response::Stack {
-            settings, findings, ..
-        } = world.request(&request).unwrap()
-        else {
+        let (Response::Stack { settings, .. }, Review { findings, .. }) = world.reviewed(&request) else {
             panic!("expected a stack");
         };
         world.run_workers();
@@ -126,7 +123,7 @@ fn a_likely_rename_that_cannot_be_refused_gets_a_warning() {
         let mut world = cluster(1);
         world.request(&deploy(shop(|_| {}))).unwrap();
         world.run_workers();
-        let response = format!("{:?}", world.request(&request).unwrap());
+        let response = format!("{:?}", world.findings(&request));
         assert_eq!(
             response.contains("`shoal service rm shop_db`"),
             warns,
@@ -374,7 +371,11 @@ fn dockers_volume_is_reported_until_a_node_has_one() {
 fn removing_a_node_reports_data_without_a_backup() {
     let of_removal = |world: &World| {
         let nodes = world.view().nodes();
-        String::from_iter(nodes.flat_map(|node| of_node_removal(world.view(), node)))
+        String::from_iter(
+            nodes
+                .flat_map(|node| of_node_removal(world.view(), node))
+                .map(|finding| finding.message),
+        )
     };
     let mut world = cluster(1);
     world.request(&deploy(shop(|_| {}))).unwrap();

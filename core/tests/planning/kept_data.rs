@@ -9,7 +9,7 @@ use shoal_core::{
     data::volumes::anonymous,
     model::*,
     plan::planner::PlannerInput,
-    request::{OperationRequest, Request, Response, UserChange, VolumeChange, rejection::RejectionCode},
+    request::{OperationRequest, Request, UserChange, VolumeChange, rejection::RejectionCode},
     review::{
         Finding, FindingCode,
         data::{DataReview, NodeSurvey, Survey},
@@ -39,12 +39,7 @@ fn node_count(world: &World, name: &str) -> usize {
 }
 
 fn findings(world: &mut World, request: &Request) -> Vec<Finding> {
-    let (Response::Service { findings, .. }
-    | Response::Scaled { findings, .. }
-    | Response::Stack { findings, .. }) = world.request(request).unwrap()
-    else {
-        panic!("expected findings");
-    };
+    let findings = world.findings(request);
     world.run_workers();
     findings
 }

@@ -9,7 +9,7 @@ use super::{
 use shoal_core::{
     data::volumes::{backups, policy::default_policy, usage},
     model::*,
-    request::{AutomationChange, JobAction, Request, Response, StoreChange},
+    request::{AutomationChange, JobAction, Request, StoreChange},
     review::{FindingCode, Gate, Level, data::of_node_removal},
     store::resolve,
 };
@@ -19,9 +19,7 @@ type Edit = fn(&mut StackSpec);
 
 /// Carries out a deploy or rollback, and returns the codes of its warnings and losses.
 fn codes(world: &mut World, request: &Request) -> Vec<FindingCode> {
-    let Response::Stack { findings, .. } = world.request(request).unwrap() else {
-        panic!("expected a stack");
-    };
+    let findings = world.findings(request);
     world.run_workers();
     findings
         .iter()
@@ -142,7 +140,16 @@ fn a_gate_refuses_a_loss_until_it_is_accepted() {
         rejection.message.contains("no longer mounts volume shop_db"),
         "{rejection}"
     );
-    assert_eq!(codes(&mut world, &gated("shop_db")), [FindingCode::DataUnmounted]);
+    let (_, review) = world.request(&gated("shop_db")).unwrap().into_parts();
+    let reported = review
+        .findings
+        .iter()
+        .filter(|finding| finding.level > Level::Note);
+    assert_eq!(
+        Vec::from_iter(reported.map(|finding| finding.code)),
+        [FindingCode::DataUnmounted]
+    );
+    world.run_workers();
     let one = node(&world, "n1");
     describe(&mut world, &one, |node| node.volumes.clear());
     assert_eq!(codes(&mut world, &rollback()), [FindingCode::DataReplaced]);

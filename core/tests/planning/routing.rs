@@ -402,9 +402,7 @@ fn canaries_without_a_node_are_announced() {
         let mut spec = routed(&format!("web{limit}"), &format!("a{limit}.test:80"));
         (spec.routing.canary, spec.task.placement.max_replicas_per_node) =
             (Some(CanarySpec::default()), limit);
-        let Ok(Response::Service { findings, .. }) = world.request(&Request::CreateService { spec }) else {
-            panic!("expected a service");
-        };
+        let findings = world.findings(&Request::CreateService { spec });
         let warnings = shoal_core::review::Finding::messages(findings);
         assert_eq!(warnings.concat().contains("no node for its canaries"), is_warned);
     }
@@ -444,10 +442,7 @@ fn a_deploy_warns_of_services_that_canaries_leave_out() {
     spec.services
         .extend([side, client].map(|it| (it.name.clone(), it)));
     let request = Request::DeployStack { spec, prune };
-    let findings = |seed| match World::new(seed).request(&request).unwrap() {
-        Response::Stack { findings, .. } => format!("{findings:?}"),
-        other => panic!("expected a stack, found {other:?}"),
-    };
+    let findings = |seed| format!("{:?}", World::new(seed).findings(&request));
     // The services get other ids with each seed, as they do in a dry run.
     let response = findings(1);
     (2..10).for_each(|seed| assert_eq!(findings(seed), response));

@@ -419,6 +419,7 @@ impl Script {
             }
             Ok(
                 Response::Done
+                | Response::Reviewed { .. }
                 | Response::Service { .. }
                 | Response::Scaled { .. }
                 | Response::Node { .. }

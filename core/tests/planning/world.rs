@@ -12,6 +12,7 @@ use shoal_core::{
     },
     report::problems,
     request::{self, Request, RequestContext, Response, rejection::Rejection},
+    review::{Finding, Gate, Review},
     store::{
         ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView, check, format,
     },
@@ -254,6 +255,19 @@ impl World {
         let view = self.store.snapshot();
         self.planner.observe(&view, &events);
         Ok(response)
+    }
+
+    /// Carries out a request behind a gate that admits everything, and returns its review.
+    pub(crate) fn reviewed(&mut self, request: &Request) -> (Response, Review) {
+        let gated = Request::Gated {
+            gate: Gate::default(),
+            request: Box::new(request.clone()),
+        };
+        self.request(&gated).unwrap().into_parts()
+    }
+
+    pub(crate) fn findings(&mut self, request: &Request) -> Vec<Finding> {
+        self.reviewed(request).1.findings
     }
 
     /// Runs the planner until nothing is left to plan.

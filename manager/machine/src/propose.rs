@@ -340,16 +340,12 @@ fn check_changes((changes, response): (Vec<Change>, Response)) -> Result<(Vec<Ch
 /// Builds the response to a retried request that has already taken effect.
 fn replayed_response(outcome: &RequestOutcome) -> Response {
     match &outcome.created {
-        Some(ObjectKey::Service(id)) => Response::Service {
-            id: id.clone(),
-            findings: Vec::new(),
-        },
+        Some(ObjectKey::Service(id)) => Response::Service { id: id.clone() },
         Some(ObjectKey::Stack(id)) => Response::Stack {
             id: id.clone(),
             networks: Vec::new(),
             changes: Vec::new(),
             settings: Vec::new(),
-            findings: Vec::new(),
         },
         Some(ObjectKey::Network(id)) => Response::Network {
             id: id.clone(),

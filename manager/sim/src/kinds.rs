@@ -41,6 +41,8 @@ kinds! {
         DeployStack: Request::DeployStack { .. },
         RollbackStack: Request::RollbackStack { .. },
         RemoveStack: Request::RemoveStack { .. },
+        TakeDown: Request::TakeDown { .. },
+        ContinueChanges: Request::ContinueChanges,
         CreateNetwork: Request::CreateNetwork { .. },
         RemoveNetwork: Request::RemoveNetwork { .. },
         CreatePayload: Request::CreatePayload { .. },

@@ -19,7 +19,9 @@ use project::Project;
 use shoal_core::{
     model::{Bytes, IdGen, Labels, PayloadKind, PayloadSpec, Quota, Service},
     plan::autoscaler,
-    request::{AutomationChange, JobAction, Request, RoutingChange, UpdateTarget},
+    request::{
+        AutomationChange, DownOptions, JobAction, Request, RoutingChange, ServiceChange, UpdateTarget,
+    },
     store::StoreView,
 };
 use std::sync::Arc;
@@ -80,7 +82,11 @@ impl Operator {
                 to: None,
                 prune: rng.chance(500),
             }),
-            25 => Some(Request::RemoveStack { reference }),
+            25 if rng.chance(500) => Some(Request::RemoveStack { reference }),
+            25 => Some(Request::TakeDown {
+                stack: reference,
+                options: DownOptions::default(),
+            }),
             26..28 => Some(Request::ChangeRouting(RoutingChange::Maintain {
                 reference,
                 maintenance: stack
@@ -103,7 +109,8 @@ impl Operator {
                 let automated: Vec<_> = automated.copied().collect();
                 automation_request(rng.pick(&automated).or(rng.pick(&services))?, rng)
             }
-            80..85 => Some(lifecycle_request(rng.pick(&services)?, rng)),
+            80 | 81 => Some(ordered_request(&services, rng)),
+            82..85 => Some(lifecycle_request(rng.pick(&services)?, rng)),
             85..91 => update_request(rng.pick(&services)?, rng),
             91..93 => Some(Request::RunService {
                 source: shoal_core::request::RunSource::Deployed(rng.pick(&services)?.spec.name.clone()),
@@ -170,7 +177,6 @@ fn automation_request(service: &Arc<Service>, rng: &mut Rng) -> Option<Request> 
 
 /// Stops a service or restarts it, and usually starts one that is stopped.
 fn lifecycle_request(service: &Service, rng: &mut Rng) -> Request {
-    use shoal_core::request::ServiceChange;
     let change = match rng.between(0, 4) {
         0 => ServiceChange::Restart(Default::default()),
         1 => ServiceChange::Start,
@@ -178,6 +184,22 @@ fn lifecycle_request(service: &Service, rng: &mut Rng) -> Request {
         _ => ServiceChange::Stop(Default::default()),
     };
     let references = vec![service.spec.name.clone()];
+    Request::ChangeServices { references, change }
+}
+
+/// Stops or restarts a whole stack in its order, or starts it again.
+fn ordered_request(services: &[&Arc<Service>], rng: &mut Rng) -> Request {
+    let change = if services.iter().any(|service| service.is_stopped()) {
+        ServiceChange::Start
+    } else if rng.chance(300) {
+        ServiceChange::StopInOrder(Default::default())
+    } else {
+        ServiceChange::RestartInOrder {
+            options: Default::default(),
+            is_rolling: rng.chance(500),
+        }
+    };
+    let references = services.iter().map(|service| service.spec.name.clone()).collect();
     Request::ChangeServices { references, change }
 }
 

@@ -134,7 +134,12 @@ async fn add_worker(manager: &TestManager, id: &NodeId) {
         hostname: String::new(),
         address: String::new(),
     };
-    manager.manager.handle().propose(write, None).await.unwrap();
+    manager
+        .manager
+        .handle()
+        .propose_unattended(write, None)
+        .await
+        .unwrap();
 }
 
 async fn start(state: &Path) -> (TestManager, Root) {
@@ -157,7 +162,12 @@ async fn authorizes_every_rpc_by_role() {
         reference: removed.to_string(),
         force: true,
     };
-    manager.manager.handle().propose(removal, None).await.unwrap();
+    manager
+        .manager
+        .handle()
+        .propose_unattended(removal, None)
+        .await
+        .unwrap();
     let cluster = || manager.cluster.clone();
     let other_cluster = ClusterId::mint(&mut IdGen::from_number(3));
     const WORKER: &[Access] = &[Access::Worker, Access::Owner];

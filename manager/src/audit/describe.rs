@@ -94,6 +94,9 @@ pub(super) fn is_plan(call: &str, message: &[u8]) -> bool {
         "Control/RollbackStack" => {
             decode(message).is_some_and(|request: v1::RollbackStackRequest| request.plan)
         }
+        "Control/UpdateService" => {
+            decode(message).is_some_and(|request: v1::UpdateServiceRequest| request.plan)
+        }
         "Automation/Rebalance" => decode(message).is_some_and(|request: v1::RebalanceRequest| request.plan),
         _ => false,
     }

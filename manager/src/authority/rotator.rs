@@ -23,7 +23,7 @@ impl LeaderTask for RootRotator {
             let has_succeeded = is_due != Some(true)
                 || self
                     .0
-                    .propose(Request::ChangeTrust(TrustChange::Advance), None)
+                    .propose_unattended(Request::ChangeTrust(TrustChange::Advance), None)
                     .await
                     .is_ok();
             self.0.metrics().record_task(Self::NAME, has_succeeded);

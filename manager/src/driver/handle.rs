@@ -12,6 +12,7 @@ use shoal_core::{
     model::{NodeDescription, NodeId, RequestId, Timestamp, WallTime},
     plan::dispatcher::{Assignments, Position, SessionStart, TaskReport},
     request::{Request, Response},
+    review::{Gate, Review},
     store::StoreView,
 };
 use shoal_machine::{Input, MemberChange, MemberProgress, ProposeError, ReadError};
@@ -150,8 +151,25 @@ impl DriverHandle {
         }
     }
 
-    /// Proposes a user's write and returns once it is durably applied or has failed.
-    pub async fn propose(&self, request: Request, id: Option<RequestId>) -> Result<Response, WriteError> {
+    /// Proposes the write of a caller, and returns once it is durably applied or has failed.
+    pub(crate) async fn propose(
+        &self,
+        gate: Gate,
+        request: Request,
+        id: Option<RequestId>,
+    ) -> Result<(Response, Review), WriteError> {
+        let request = Box::new(request);
+        self.propose_unattended(Request::Gated { gate, request }, id)
+            .await
+            .map(Response::into_parts)
+    }
+
+    /// Proposes a write of the cluster itself, whose review nobody would read.
+    pub async fn propose_unattended(
+        &self,
+        request: Request,
+        id: Option<RequestId>,
+    ) -> Result<Response, WriteError> {
         let (reply, reply_rx) = oneshot::channel();
         self.command(Command::Propose {
             request: Box::new(request),

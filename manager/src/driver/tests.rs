@@ -137,9 +137,9 @@ async fn acknowledged_writes_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (handle, task) = open(dir.path());
     wait_until_leader(&handle).await;
-    handle.propose(bootstrap(), None).await.unwrap();
-    handle.propose(service("web"), None).await.unwrap();
-    let rejected = handle.propose(service("web"), None).await.unwrap_err();
+    handle.propose_unattended(bootstrap(), None).await.unwrap();
+    handle.propose_unattended(service("web"), None).await.unwrap();
+    let rejected = handle.propose_unattended(service("web"), None).await.unwrap_err();
     assert!(
         matches!(rejected, WriteError::Propose(ProposeError::Refused(_))),
         "{rejected}"
@@ -185,9 +185,9 @@ async fn session_receives_assignments_and_report_acks() {
     let dir = tempfile::tempdir().unwrap();
     let (handle, task) = open(dir.path());
     wait_until_leader(&handle).await;
-    handle.propose(bootstrap(), None).await.unwrap();
+    handle.propose_unattended(bootstrap(), None).await.unwrap();
     let mut feed = handle.open_session(node_id(), description()).await.unwrap();
-    handle.propose(service("web"), None).await.unwrap();
+    handle.propose_unattended(service("web"), None).await.unwrap();
     let tasks = wait_for_tasks(&mut feed).await;
     let status = TaskStatus {
         state: TaskState::Running,
@@ -235,12 +235,12 @@ async fn second_session_replaces_the_first() {
     let dir = tempfile::tempdir().unwrap();
     let (handle, task) = open(dir.path());
     wait_until_leader(&handle).await;
-    handle.propose(bootstrap(), None).await.unwrap();
+    handle.propose_unattended(bootstrap(), None).await.unwrap();
     let mut first = handle.open_session(node_id(), description()).await.unwrap();
     let mut second = handle.open_session(node_id(), description()).await.unwrap();
     while timeout(TIMEOUT, first.next()).await.unwrap().is_some() {}
     first.close(true).await;
-    handle.propose(service("web"), None).await.unwrap();
+    handle.propose_unattended(service("web"), None).await.unwrap();
     assert_eq!(wait_for_tasks(&mut second).await.len(), 1);
     stop(handle, task).await;
 }
@@ -250,8 +250,8 @@ async fn sole_manager_reads_immediately_and_stays_voter() {
     let dir = tempfile::tempdir().unwrap();
     let (handle, task) = open(dir.path());
     wait_until_leader(&handle).await;
-    handle.propose(bootstrap(), None).await.unwrap();
-    handle.propose(service("web"), None).await.unwrap();
+    handle.propose_unattended(bootstrap(), None).await.unwrap();
+    handle.propose_unattended(service("web"), None).await.unwrap();
     let view = handle.read_index().await.unwrap();
     assert!(view.service_by_name("web").is_some());
     let members = handle.members().await.unwrap().unwrap();
@@ -266,7 +266,7 @@ async fn sole_manager_reads_immediately_and_stays_voter() {
             "{rejected:?}"
         );
     }
-    handle.propose(service("db"), None).await.unwrap();
+    handle.propose_unattended(service("db"), None).await.unwrap();
     stop(handle, task).await;
 }
 
@@ -275,10 +275,10 @@ async fn subscriber_resumes_from_its_index() {
     let dir = tempfile::tempdir().unwrap();
     let (handle, task) = open(dir.path());
     wait_until_leader(&handle).await;
-    handle.propose(bootstrap(), None).await.unwrap();
+    handle.propose_unattended(bootstrap(), None).await.unwrap();
     let start_index = handle.view().index();
     for name in ["a", "b"] {
-        handle.propose(service(name), None).await.unwrap();
+        handle.propose_unattended(service(name), None).await.unwrap();
     }
     let resumed = handle.subscribe(Some(start_index)).unwrap();
     assert!(resumed.missed.iter().all(|event| event.index > start_index) && resumed.missed.len() >= 2);
@@ -331,7 +331,7 @@ async fn commits_writes_while_the_shared_runtime_is_blocked() {
             .enable_time()
             .build()
             .unwrap();
-        runtime.block_on(async { timeout(TIMEOUT, handle.propose(bootstrap(), None)).await })
+        runtime.block_on(async { timeout(TIMEOUT, handle.propose_unattended(bootstrap(), None)).await })
     };
     // Joining the thread blocks this test's only runtime thread.
     let written = std::thread::scope(|scope| scope.spawn(write).join());
@@ -345,10 +345,10 @@ async fn worker_feed_is_not_woken_by_other_objects() {
     let dir = tempfile::tempdir().unwrap();
     let (handle, task) = open(dir.path());
     wait_until_leader(&handle).await;
-    handle.propose(bootstrap(), None).await.unwrap();
+    handle.propose_unattended(bootstrap(), None).await.unwrap();
     let worker = NodeId::mint(&mut IdGen::from_number(3));
     let mut feeds = [node_id(), worker].map(|node| handle.subscribe_node(&node, None).unwrap().live);
-    handle.propose(service("web"), None).await.unwrap();
+    handle.propose_unattended(service("web"), None).await.unwrap();
     let woken = feeds.each_mut().map(|feed| feed.next().now_or_never().is_some());
     assert_eq!(woken, [true, false], "only managers record the cluster's events");
     stop(handle, task).await;

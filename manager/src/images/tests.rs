@@ -100,6 +100,7 @@ fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
         completion: None,
     };
     let service = Service {
+        pending: None,
         id: ServiceId::LOWEST,
         meta: Meta::default(),
         spec: Default::default(),

@@ -164,7 +164,7 @@ impl AlertSender {
                 change,
             };
             // The next check repeats a write that fails.
-            drop(timeout(RECORD_TIMEOUT, self.0.propose(request, None)).await);
+            drop(timeout(RECORD_TIMEOUT, self.0.propose_unattended(request, None)).await);
         }
         if has_failed(&receiver) {
             tracing::warn!(name, error = receiver.error, "cannot deliver an alert");

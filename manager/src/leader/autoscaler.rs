@@ -49,7 +49,7 @@ impl LeaderTask for AutoscaleRunner {
             for change in changes {
                 if let Err(error) = self
                     .handle
-                    .propose(Request::ChangeAutomation(change.clone()), None)
+                    .propose_unattended(Request::ChangeAutomation(change.clone()), None)
                     .await
                 {
                     self.lock().record_failure(&change, &error.to_string());

@@ -238,7 +238,7 @@ impl ClusterBackups {
     async fn record(&self, store: &str, report: BackupReport) -> Result<(), WriteError> {
         let store = store.to_owned();
         let request = Request::RecordClusterBackup { store, report };
-        self.handle.propose(request, None).await.map(drop)
+        self.handle.propose_unattended(request, None).await.map(drop)
     }
 
     fn hostname(&self) -> String {

@@ -240,7 +240,7 @@ impl AddressKeeper {
         // The next check repeats a write that fails.
         drop(
             self.handle
-                .propose(
+                .propose_unattended(
                     Request::ChangeRouting(RoutingChange::Address { address, change }),
                     None,
                 )

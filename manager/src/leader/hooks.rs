@@ -16,7 +16,7 @@ pub(crate) async fn run(handle: &DriverHandle, run: HookRun) -> Result<(), Strin
     let job = run.job.clone();
     let name = run.name.clone();
     let start = Instant::now();
-    let propose = |change| handle.propose(Request::ChangeRouting(change), None);
+    let propose = |change| handle.propose_unattended(Request::ChangeRouting(change), None);
     propose(RoutingChange::RunHook(run))
         .await
         .map_err(|error| format!("cannot start the hook {job}: {error}"))?;

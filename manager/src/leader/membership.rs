@@ -102,7 +102,7 @@ impl MembershipReconciler {
                 let node = node.clone();
                 let raft_id = *raft_id;
                 let retire = Request::Retire { node, raft_id };
-                return self.handle.propose(retire, None).await.map(drop);
+                return self.handle.propose_unattended(retire, None).await.map(drop);
             }
         };
         let force = self.forced().contains(&change.member());

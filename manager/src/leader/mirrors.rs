@@ -143,7 +143,7 @@ impl MirrorRunner {
         .is_none()
             || self
                 .handle
-                .propose(
+                .propose_unattended(
                     Request::ChangeMirror {
                         name,
                         change: MirrorChange::Steer,

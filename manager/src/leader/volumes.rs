@@ -209,7 +209,10 @@ impl VolumeRunner {
     }
 
     async fn propose(&self, change: VolumeChange) -> Result<(), String> {
-        let written: Result<_, WriteError> = self.handle.propose(Request::ChangeVolumes(change), None).await;
+        let written: Result<_, WriteError> = self
+            .handle
+            .propose_unattended(Request::ChangeVolumes(change), None)
+            .await;
         written.map(drop).map_err(|error| error.to_string())
     }
 }

@@ -28,6 +28,7 @@ use crate::{
         node_changes::NodeChangesService,
         payloads::PayloadsService,
         routing::RoutingService,
+        survey::Surveyor,
         usage::UsageService,
         users::UsersService,
         volumes::VolumesService,
@@ -125,6 +126,11 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
     );
     let membership = components.membership.clone();
     let nodes = components.nodes.clone();
+    let payloads = PayloadsService::new(Surveyor {
+        handle: handle(),
+        images: Arc::clone(&resolver),
+        nodes: nodes.clone(),
+    });
     let control = ControlService::new(handle(), resolver, facts, membership, nodes);
     let watch = WatchService::new(handle(), components.streams_shutdown.clone());
     let streaming = components.streams_shutdown.clone();
@@ -176,7 +182,7 @@ pub(super) fn build_services(components: &Components, guard: &AccessGuard, deps:
         .add_service(bounded!(NeedsServer::new(needs)))
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))
-        .add_service(bounded!(PayloadsServer::new(PayloadsService::new(handle()))))
+        .add_service(bounded!(PayloadsServer::new(payloads)))
         .add_service(bounded!(UsersServer::new(UsersService::new(
             handle(),
             deps.audit.clone()

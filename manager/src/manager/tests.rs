@@ -317,6 +317,7 @@ async fn every_leader_task_recovers_from_a_panic() {
         "image-copies",
         "membership",
         "mirrors",
+        "ordered-changes",
         "root-rotation",
         "volumes",
     ];
@@ -328,7 +329,7 @@ async fn every_leader_task_recovers_from_a_panic() {
     let rotation = shoal_core::request::Request::RotateJoinToken {
         role: shoal_core::model::Role::Worker,
     };
-    handle.propose(rotation, None).await.unwrap();
+    handle.propose_unattended(rotation, None).await.unwrap();
     let has_recovered = |it: &driver::TaskResults| it.panics == 1 && it.last_success > it.last_error;
     let deadline = Instant::now() + TEST_TIMEOUT;
     while !metrics.tasks().values().all(has_recovered) {

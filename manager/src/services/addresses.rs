@@ -1,7 +1,8 @@
 //! The `FloatingAddresses` service: creates, lists and removes floating addresses.
 
-use super::{control::write::parse_request_id, invalid, volumes::RpcResult, write_error_status};
+use super::{control::write::parse_request_id, invalid, volumes::RpcResult};
 use crate::leader::floating::{AddressKeeper, Assignment};
+use crate::services::author::Author;
 use shoal_api::v1::{self, floating_addresses_server::FloatingAddresses};
 use shoal_core::{
     model::{FloatingAddress, FloatingSpec},
@@ -20,6 +21,7 @@ impl FloatingAddresses for AddressesService {
         &self,
         request: Request<v1::CreateAddressRequest>,
     ) -> RpcResult<v1::CreateAddressResponse> {
+        let author = &Author::of(&request)?;
         let message = request.into_inner();
         let address = parse(&message.address)?;
         let spec = FloatingSpec::try_from(message.spec.unwrap_or_default())?;
@@ -46,7 +48,7 @@ impl FloatingAddresses for AddressesService {
                 return Err(invalid(format!("{address} is in use by {owner}")));
             }
         }
-        self.propose(address, change, &message.request_id).await?;
+        self.propose(author, address, change, &message.request_id).await?;
         Ok(Response::new(v1::CreateAddressResponse {}))
     }
 
@@ -54,8 +56,10 @@ impl FloatingAddresses for AddressesService {
         &self,
         request: Request<v1::RemoveAddressRequest>,
     ) -> RpcResult<v1::RemoveAddressResponse> {
+        let author = &Author::of(&request)?;
         let message = request.into_inner();
         self.propose(
+            author,
             parse(&message.address)?,
             AddressChange::Remove,
             &message.request_id,
@@ -89,14 +93,18 @@ impl AddressesService {
         Self(AddressKeeper { handle, nodes })
     }
 
-    async fn propose(&self, address: IpAddr, change: AddressChange, id: &str) -> Result<(), Status> {
+    async fn propose(
+        &self,
+        author: &Author,
+        address: IpAddr,
+        change: AddressChange,
+        id: &str,
+    ) -> Result<(), Status> {
         let write = Write::ChangeRouting(RoutingChange::Address { address, change });
-        self.0
-            .handle
-            .propose(write, parse_request_id(id)?)
+        author
+            .propose(&self.0.handle, write, parse_request_id(id)?)
             .await
             .map(drop)
-            .map_err(write_error_status)
     }
 }
 

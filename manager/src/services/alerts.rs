@@ -1,6 +1,7 @@
 //! The `Alerts` service: adds, lists and removes the receivers of alerts.
 
-use super::{control::write::parse_request_id, volumes::RpcResult, write_error_status};
+use super::{control::write::parse_request_id, volumes::RpcResult};
+use crate::services::author::Author;
 use crate::{
     driver::DriverHandle,
     leader::alerts::{self, Message},
@@ -23,6 +24,7 @@ pub(crate) struct AlertsService(pub(crate) DriverHandle);
 #[tonic::async_trait]
 impl Alerts for AlertsService {
     async fn add_alert(&self, request: Request<v1::AddAlertRequest>) -> RpcResult<v1::AddAlertResponse> {
+        let author = &Author::of(&request)?;
         let v1::AddAlertRequest {
             name,
             spec,
@@ -49,10 +51,9 @@ impl Alerts for AlertsService {
                     )
                 })?;
         }
-        self.0
-            .propose(Write::ChangeAlert { name, change }, id)
-            .await
-            .map_err(write_error_status)?;
+        author
+            .propose(&self.0, Write::ChangeAlert { name, change }, id)
+            .await?;
         Ok(Response::new(v1::AddAlertResponse {}))
     }
 
@@ -60,15 +61,15 @@ impl Alerts for AlertsService {
         &self,
         request: Request<v1::RemoveAlertRequest>,
     ) -> RpcResult<v1::RemoveAlertResponse> {
+        let author = &Author::of(&request)?;
         let v1::RemoveAlertRequest { name, request_id } = request.into_inner();
         let write = Write::ChangeAlert {
             name,
             change: AlertChange::Remove,
         };
-        self.0
-            .propose(write, parse_request_id(&request_id)?)
-            .await
-            .map_err(write_error_status)?;
+        author
+            .propose(&self.0, write, parse_request_id(&request_id)?)
+            .await?;
         Ok(Response::new(v1::RemoveAlertResponse {}))
     }
 

@@ -1,6 +1,7 @@
 //! The `Automation` service: controls jobs, starts rebalancing, and explains automatic decisions.
 
-use super::{control::write::parse_request_id, refusal_status, volumes::RpcResult, write_error_status};
+use super::{control::write::parse_request_id, refusal_status, volumes::RpcResult};
+use crate::services::author::Author;
 use crate::{
     access::CallScope,
     driver::{DriverHandle, wall_now},
@@ -27,13 +28,14 @@ pub(crate) struct AutomationService {
 #[tonic::async_trait]
 impl Automation for AutomationService {
     async fn change_job(&self, request: Request<v1::ChangeJobRequest>) -> RpcResult<v1::ChangeJobResponse> {
+        let author = &Author::of(&request)?;
         let scope = CallScope::of(&request);
         let request = request.into_inner();
         let change = AutomationChange::Job {
             reference: request.reference.clone(),
             action: request.action().try_into()?,
         };
-        self.propose(&scope, change, &request.request_id).await?;
+        self.propose(author, &scope, change, &request.request_id).await?;
         let job = self
             .read(scope, request.reference, |_, job| job.clone().into())
             .await?;
@@ -41,6 +43,7 @@ impl Automation for AutomationService {
     }
 
     async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> RpcResult<v1::RebalanceResponse> {
+        let author = &Author::of(&request)?;
         let scope = CallScope::of(&request);
         let v1::RebalanceRequest {
             reference,
@@ -49,8 +52,13 @@ impl Automation for AutomationService {
         } = request.into_inner();
         let now = self.handle.now();
         if !plan {
-            self.propose(&scope, AutomationChange::Rebalance { reference }, &request_id)
-                .await?;
+            self.propose(
+                author,
+                &scope,
+                AutomationChange::Rebalance { reference },
+                &request_id,
+            )
+            .await?;
             return Ok(Response::new(v1::RebalanceResponse::default()));
         }
         let moves = self
@@ -91,15 +99,21 @@ impl AutomationService {
         Self { handle, autoscaler }
     }
 
-    async fn propose(&self, scope: &CallScope, change: AutomationChange, id: &str) -> Result<(), Status> {
-        let result = self
-            .handle
+    async fn propose(
+        &self,
+        author: &Author,
+        scope: &CallScope,
+        change: AutomationChange,
+        id: &str,
+    ) -> Result<(), Status> {
+        let result = author
             .propose(
+                &self.handle,
                 scope.write(Write::ChangeAutomation(change)),
                 parse_request_id(id)?,
             )
             .await;
-        result.map(drop).map_err(write_error_status)
+        result.map(drop)
     }
 
     /// Examines a service on a blocking thread, because planning the moves of a large one takes a while.

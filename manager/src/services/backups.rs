@@ -5,6 +5,7 @@ use super::{
     volumes::{RpcResult, VolumesService},
 };
 use crate::access::CallScope;
+use crate::services::author::Author;
 use futures::{StreamExt as _, stream};
 use shoal_api::{
     convert::{Details, Malformed, error_details, status},
@@ -118,8 +119,14 @@ impl VolumesService {
         }
     }
 
-    async fn record_for_cluster(&self, store: &str, report: BackupReport) -> Result<(), Status> {
+    async fn record_for_cluster(
+        &self,
+        author: &Author,
+        store: &str,
+        report: BackupReport,
+    ) -> Result<(), Status> {
         self.write(
+            author,
             Write::RecordClusterBackup {
                 store: store.to_owned(),
                 report,
@@ -132,6 +139,7 @@ impl VolumesService {
     /// Stores a new or changed store, after verifying that a restore could read from it.
     async fn save_store(
         &self,
+        author: &Author,
         change: StoreChange,
         store: &BackupStore,
         request_id: &str,
@@ -144,7 +152,8 @@ impl VolumesService {
         }
         self.on_repository((repository, ""), Action::Init(v1::NoParameters {}))
             .await?;
-        self.write(Write::ChangeBackupStore(change), request_id).await
+        self.write(author, Write::ChangeBackupStore(change), request_id)
+            .await
     }
 }
 
@@ -164,6 +173,7 @@ impl Backups for VolumesService {
         &self,
         request: Request<v1::CreateStoreRequest>,
     ) -> RpcResult<v1::CreateStoreResponse> {
+        let author = &Author::of(&request)?;
         let v1::CreateStoreRequest { store, request_id } = request.into_inner();
         let store = BackupStore::try_from(store.unwrap_or_default())?;
         let existing = self.handle.view().backup_store(&store.name).cloned();
@@ -174,7 +184,7 @@ impl Backups for VolumesService {
             } == *old
         });
         if !is_retry {
-            self.save_store(StoreChange::Create(store.clone()), &store, &request_id)
+            self.save_store(author, StoreChange::Create(store.clone()), &store, &request_id)
                 .await?;
         }
         Ok(Response::new(v1::CreateStoreResponse {}))
@@ -184,6 +194,7 @@ impl Backups for VolumesService {
         &self,
         request: Request<v1::UpdateStoreRequest>,
     ) -> RpcResult<v1::UpdateStoreResponse> {
+        let author = &Author::of(&request)?;
         let v1::UpdateStoreRequest {
             name,
             location,
@@ -201,7 +212,7 @@ impl Backups for VolumesService {
             location,
             ..BackupStore::clone(&old)
         };
-        self.save_store(StoreChange::Update(store.clone()), &store, &request_id)
+        self.save_store(author, StoreChange::Update(store.clone()), &store, &request_id)
             .await?;
         Ok(Response::new(v1::UpdateStoreResponse {}))
     }
@@ -210,8 +221,10 @@ impl Backups for VolumesService {
         &self,
         request: Request<v1::RemoveStoreRequest>,
     ) -> RpcResult<v1::RemoveStoreResponse> {
+        let author = &Author::of(&request)?;
         let v1::RemoveStoreRequest { name, request_id } = request.into_inner();
         self.write(
+            author,
             Write::ChangeBackupStore(StoreChange::Remove { name }),
             &request_id,
         )
@@ -280,6 +293,7 @@ impl Backups for VolumesService {
         &self,
         request: Request<v1::CheckBackupsRequest>,
     ) -> RpcResult<v1::StartedOperations> {
+        let author = &Author::of(&request)?;
         let v1::CheckBackupsRequest {
             repository,
             read_all,
@@ -293,12 +307,17 @@ impl Backups for VolumesService {
                 .on_repository((store.repository(CLUSTER_REPOSITORY), ""), Action::Check(percent))
                 .await;
             let error = result.as_ref().err().map(|error| error_details(error).message);
-            self.record_for_cluster(&store.name, BackupReport::Checked(error.unwrap_or_default()))
-                .await?;
+            self.record_for_cluster(
+                author,
+                &store.name,
+                BackupReport::Checked(error.unwrap_or_default()),
+            )
+            .await?;
             result?;
             return Ok(Response::new(v1::StartedOperations::default()));
         };
         self.start(
+            author,
             OperationRequest::Check {
                 name,
                 replica,
@@ -314,6 +333,7 @@ impl Backups for VolumesService {
         &self,
         request: Request<v1::RemoveBackupRequest>,
     ) -> RpcResult<v1::StartedOperations> {
+        let author = &Author::of(&request)?;
         let v1::RemoveBackupRequest {
             repository,
             backup,
@@ -337,7 +357,7 @@ impl Backups for VolumesService {
                 .await?;
             let listed = self.backups_in(repository).await?;
             let newest = History::of_cluster(&self.handle.view()).newest(&listed).cloned();
-            self.record_for_cluster(&store, BackupReport::Removed(newest))
+            self.record_for_cluster(author, &store, BackupReport::Removed(newest))
                 .await?;
             return Ok(Response::new(v1::StartedOperations {
                 warnings: removed.warnings,
@@ -345,6 +365,7 @@ impl Backups for VolumesService {
             }));
         };
         self.start(
+            author,
             OperationRequest::RemoveBackup {
                 name,
                 replica,

@@ -9,6 +9,7 @@ mod rotation;
 mod tickets;
 
 use super::{members::manager_addresses, read_error_status, write_error_status};
+use crate::services::author::Author;
 use crate::{
     access::{caller_node, is_removed},
     authority::{AuthorityError, CertificateAuthority},
@@ -76,12 +77,16 @@ impl CaService {
             .map_err(authority_error_status)
     }
 
-    async fn change_trust(&self, change: TrustChange, id: Option<RequestId>) -> Result<(), Status> {
-        self.handle
-            .propose(Write::ChangeTrust(change), id)
+    async fn change_trust(
+        &self,
+        author: &Author,
+        change: TrustChange,
+        id: Option<RequestId>,
+    ) -> Result<(), Status> {
+        author
+            .propose(&self.handle, Write::ChangeTrust(change), id)
             .await
             .map(drop)
-            .map_err(write_error_status)
     }
 
     async fn add_node(
@@ -106,7 +111,7 @@ impl CaService {
             }),
             None => write,
         };
-        let added = self.handle.propose(write, request).await;
+        let added = self.handle.propose_unattended(write, request).await;
         let mut claims = self.claims();
         claims.release(&minted);
         match added.map_err(write_error_status)? {
@@ -170,7 +175,7 @@ impl CaService {
             let node = id.clone();
             let record = Write::RecordKey { node, digest };
             self.handle
-                .propose(record, None)
+                .propose_unattended(record, None)
                 .await
                 .map_err(write_error_status)?;
         }
@@ -447,6 +452,7 @@ impl Ca for CaService {
         &self,
         request: Request<v1::RotateRootRequest>,
     ) -> Result<Response<v1::RootStatus>, Status> {
+        let author = &Author::of(&request)?;
         let (certificate, sealed_key) = self
             .authority
             .generate_root(wall_now())
@@ -456,7 +462,7 @@ impl Ca for CaService {
             sealed_key,
             skips_down: request.get_ref().skip_down,
         };
-        self.change_trust(change, parse_request_id(&request.get_ref().request_id)?)
+        self.change_trust(author, change, parse_request_id(&request.get_ref().request_id)?)
             .await?;
         self.root_status().map(Response::new)
     }
@@ -472,9 +478,11 @@ impl Ca for CaService {
         &self,
         request: Request<v1::ConfirmRootsRequest>,
     ) -> Result<Response<v1::ConfirmRootsResponse>, Status> {
+        let author = &Author::of(&request)?;
         let node =
             caller_node(request.extensions()).ok_or_else(|| Status::permission_denied("expected a node"))?;
         self.change_trust(
+            author,
             TrustChange::Confirm {
                 node,
                 step: request.get_ref().root_step,
@@ -489,13 +497,17 @@ impl Ca for CaService {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
-        self.create_ticket(request.into_inner()).await.map(Response::new)
+        let author = &Author::of(&request)?;
+        self.create_ticket(author, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn approve_images(
         &self,
         request: Request<v1::ApproveImagesRequest>,
     ) -> Result<Response<v1::ApproveImagesResponse>, Status> {
+        let author = &Author::of(&request)?;
         let images = request.into_inner().images;
         if images.len() > shoal_core::request::MAX_APPROVED_IMAGES
             || images
@@ -505,6 +517,7 @@ impl Ca for CaService {
             return Err(Malformed::new("images", "has too many or too long names").into());
         }
         self.change_trust(
+            author,
             TrustChange::Approve(images.into_iter().map(Into::into).collect()),
             None,
         )
@@ -516,10 +529,11 @@ impl Ca for CaService {
         &self,
         request: Request<v1::IssueAdminRequest>,
     ) -> Result<Response<v1::IssueAdminResponse>, Status> {
+        let author = &Author::of(&request)?;
         let issued_by = client::requester(request.extensions());
         let message = request.into_inner();
         let (cluster, root_certificate) = self.authority.cluster().map_err(authority_error_status)?;
-        let certificate = self.issue_client(&cluster, &message, issued_by).await?;
+        let certificate = self.issue_client(author, &cluster, &message, issued_by).await?;
         Ok(Response::new(v1::IssueAdminResponse {
             certificate,
             root_certificate,

@@ -3,6 +3,7 @@
 mod resume;
 
 use super::{refusal_status, volumes::VolumesService, write_error_status};
+use crate::services::author::Author;
 use crate::{
     leader::backup::{BackupError, ClusterBackups, Trigger, blocking, check_cluster},
     routing::NodeRouter,
@@ -107,7 +108,8 @@ impl cluster_backups_server::ClusterBackups for ClusterBackupsService {
         &self,
         request: Request<v1::ResumeClusterRequest>,
     ) -> Result<Response<v1::ResumeClusterResponse>, Status> {
-        let resumed = resume::resume(&self.volumes, &self.nodes, request.get_ref());
+        let author = &Author::of(&request)?;
+        let resumed = resume::resume(author, &self.volumes, &self.nodes, request.get_ref());
         resumed.await.map(Response::new)
     }
 }

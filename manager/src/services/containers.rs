@@ -11,6 +11,7 @@ use super::{
     control::{Resolver, read::stream_list},
     refusal_status, write_error_status,
 };
+use crate::services::author::Author;
 use crate::{
     access::{CallScope, Caller, caller_node},
     driver::{DriverHandle, WriteError},
@@ -78,6 +79,7 @@ impl ContainersService {
 
     async fn change(
         &self,
+        author: &Author,
         (caller, id): (Origin, String),
         container: Option<v1::ContainerReference>,
         change: ContainerChange,
@@ -90,8 +92,8 @@ impl ContainersService {
             change,
         };
         let write = caller.scope.write(write);
-        let result = self.handle.propose(write, parse_request_id(&id)?).await;
-        let (service, changed) = match result.map_err(write_error_status)? {
+        let result = author.propose(&self.handle, write, parse_request_id(&id)?).await;
+        let (service, changed) = match result? {
             WriteResponse::Container { id, changed } => (Some(id), changed),
             // A retried request that had already taken effect. Look up the container again; there is no id if
             // it was removed.
@@ -119,6 +121,7 @@ impl ContainersService {
     /// Kills a container and waits for its exit. Returns `None` if it does not exist or has no process to kill.
     async fn kill(
         &self,
+        author: &Author,
         caller: &Origin,
         container: Option<&v1::ContainerReference>,
     ) -> Result<Option<v1::ContainerChanged>, Status> {
@@ -131,7 +134,7 @@ impl ContainersService {
         }
         // The stop checks the caller's rights, and keeps the restart policy from replacing the process.
         let stop = ContainerChange::Stop(exits::kill_options());
-        let stopped = self.change((caller.clone(), String::new()), container.cloned(), stop);
+        let stopped = self.change(author, (caller.clone(), String::new()), container.cloned(), stop);
         let stopped = stopped.await?.into_inner();
         for task in tasks {
             task.confirm_kill(&self.nodes, &self.handle).await?;
@@ -180,7 +183,7 @@ async fn cancel_join(handle: &DriverHandle, node: &NodeId) {
         reference: node.to_string(),
         force: true,
     };
-    if let Err(error) = handle.propose(removal, None).await {
+    if let Err(error) = handle.propose_unattended(removal, None).await {
         tracing::warn!(%node, %error, "cannot remove the node of a rejected join");
     }
 }
@@ -237,6 +240,7 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::CreateContainerRequest>,
     ) -> RpcResult<v1::CreateContainerResponse> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
@@ -261,11 +265,10 @@ impl Containers for ContainersService {
             None => self.images.pin(&mut spec, None).await?,
         }
         let write = caller.scope.write(Write::CreateContainer { spec, any_node });
-        let result = self
-            .handle
-            .propose(write, parse_request_id(&message.request_id)?)
+        let result = author
+            .propose(&self.handle, write, parse_request_id(&message.request_id)?)
             .await;
-        match result.map_err(write_error_status)? {
+        match result? {
             // A retried request that had already taken effect gets `Service` instead of `Container`.
             WriteResponse::Container { id, .. } | WriteResponse::Service { id, .. } => {
                 Ok(Response::new(v1::CreateContainerResponse {
@@ -282,11 +285,12 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::StartContainerRequest>,
     ) -> RpcResult<v1::ContainerChanged> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let awaits_client = message.awaits_client;
         let change = ContainerChange::Start { awaits_client };
-        self.change((caller, message.request_id), message.container, change)
+        self.change(author, (caller, message.request_id), message.container, change)
             .await
     }
 
@@ -294,10 +298,11 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::StopContainerRequest>,
     ) -> RpcResult<v1::ContainerChanged> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Stop(message.options.unwrap_or_default().into());
-        self.change((caller, message.request_id), message.container, change)
+        self.change(author, (caller, message.request_id), message.container, change)
             .await
     }
 
@@ -305,10 +310,11 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::StopContainerRequest>,
     ) -> RpcResult<v1::ContainerChanged> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Restart(message.options.unwrap_or_default().into());
-        self.change((caller, message.request_id), message.container, change)
+        self.change(author, (caller, message.request_id), message.container, change)
             .await
     }
 
@@ -316,10 +322,11 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::RenameContainerRequest>,
     ) -> RpcResult<v1::ContainerChanged> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Rename(message.name);
-        self.change((caller, message.request_id), message.container, change)
+        self.change(author, (caller, message.request_id), message.container, change)
             .await
     }
 
@@ -327,6 +334,7 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::RemoveContainerRequest>,
     ) -> RpcResult<v1::ContainerChanged> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let mut container = message.container;
@@ -336,14 +344,16 @@ impl Containers for ContainersService {
             .is_some_and(|id| self.handle.view().request_outcome(&id).is_some());
         if message.force && !is_retry {
             // The container stays in the store until its process is gone, so that a repeated call fails too.
-            killed = self.kill(&caller, container.as_ref()).await?;
+            killed = self.kill(author, &caller, container.as_ref()).await?;
         }
         if let (Some(container), Some(killed)) = (&mut container, &killed) {
             // Another container may have taken the name during the wait.
             container.container.clone_from(&killed.id);
         }
         let change = ContainerChange::Remove { force: message.force };
-        let removed = self.change((caller, message.request_id), container, change).await;
+        let removed = self
+            .change(author, (caller, message.request_id), container, change)
+            .await;
         match (removed, killed) {
             // The exit has already removed a container with `--rm`.
             (Err(error), Some(killed)) if error.code() == tonic::Code::NotFound => {
@@ -361,6 +371,7 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::UpdateContainerRequest>,
     ) -> RpcResult<v1::ContainerChanged> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let limits = message.live_limits()?;
@@ -370,7 +381,7 @@ impl Containers for ContainersService {
             limits,
         };
         let change = ContainerChange::Update(Box::new(update));
-        self.change((caller, message.request_id), message.container, change)
+        self.change(author, (caller, message.request_id), message.container, change)
             .await
     }
 
@@ -378,10 +389,11 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::ConnectContainerRequest>,
     ) -> RpcResult<v1::ContainerChanged> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Connect(Box::new(parse_spec(message.network)?));
-        self.change((caller, message.request_id), message.container, change)
+        self.change(author, (caller, message.request_id), message.container, change)
             .await
     }
 
@@ -389,10 +401,11 @@ impl Containers for ContainersService {
         &self,
         request: Request<v1::DisconnectContainerRequest>,
     ) -> RpcResult<v1::ContainerChanged> {
+        let author = &Author::of(&request)?;
         let caller = caller(&request);
         let message = request.into_inner();
         let change = ContainerChange::Disconnect(message.network);
-        self.change((caller, message.request_id), message.container, change)
+        self.change(author, (caller, message.request_id), message.container, change)
             .await
     }
 
@@ -410,7 +423,7 @@ impl Containers for ContainersService {
                 reference: container_id(&service.id),
                 change: ContainerChange::Start { awaits_client: false },
             };
-            if let Err(error) = self.handle.propose(write, None).await {
+            if let Err(error) = self.handle.propose_unattended(write, None).await {
                 let name = &service.spec.name;
                 tracing::warn!(%node, name, %error, "cannot resume container");
             }
@@ -442,7 +455,7 @@ impl Containers for ContainersService {
         let write = scope.write(Write::ImportContainers(containers.try_into()?));
         let result = self
             .handle
-            .propose(write, parse_request_id(&message.request_id)?)
+            .propose_unattended(write, parse_request_id(&message.request_id)?)
             .await;
         if let (Err(WriteError::Propose(ProposeError::Refused(_))), Some(node)) = (&result, scope.node()) {
             cancel_join(&self.handle, node).await;

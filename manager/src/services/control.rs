@@ -9,15 +9,13 @@ mod network;
 mod node;
 mod quotas;
 pub(super) mod read;
-mod survey;
 mod unlock_key;
 mod upgrade;
 pub(super) mod write;
 
-use super::{refusal_status, write_error_status};
+use super::{author::Author, refusal_status, survey::Surveyor};
 pub(crate) use images::ImagePinner as Resolver;
 use read::{service_summary, stack_summary, stream_list};
-use write::Attempt;
 
 use crate::{
     access::{CallScope, Caller},
@@ -60,6 +58,7 @@ pub struct ControlService {
     info: ManagerInfo,
     membership: MembershipReconciler,
     nodes: NodeRouter,
+    surveyor: Surveyor,
 }
 
 impl ControlService {
@@ -71,6 +70,11 @@ impl ControlService {
         nodes: NodeRouter,
     ) -> Self {
         Self {
+            surveyor: Surveyor {
+                handle: handle.clone(),
+                images: Arc::clone(&images),
+                nodes: nodes.clone(),
+            },
             handle,
             images,
             info,
@@ -104,7 +108,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::CreateServiceRequest>,
     ) -> RpcResult<v1::CreateServiceResponse> {
-        self.create(&CallScope::of(&request), request.into_inner())
+        self.create(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -113,7 +117,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RunServiceRequest>,
     ) -> RpcResult<v1::CreateServiceResponse> {
-        self.run(&CallScope::of(&request), request.into_inner())
+        self.run(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -122,8 +126,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
-        let attempt = Attempt::from_request(&request);
-        Box::pin(self.update(&CallScope::of(&request), request.into_inner(), attempt))
+        Box::pin(self.update(&Author::of(&request)?, request.into_inner()))
             .await
             .map(Response::new)
     }
@@ -169,7 +172,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RemoveServiceRequest>,
     ) -> RpcResult<v1::RemoveServiceResponse> {
-        self.remove(&CallScope::of(&request), request.into_inner())
+        self.remove(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -178,8 +181,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::ScaleServicesRequest>,
     ) -> RpcResult<v1::ScaleServicesResponse> {
-        let attempt = Attempt::from_request(&request);
-        self.scale(&CallScope::of(&request), request.into_inner(), attempt)
+        self.scale(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -188,8 +190,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::ChangeServicesRequest>,
     ) -> RpcResult<v1::ChangeServicesResponse> {
-        let attempt = Attempt::from_request(&request);
-        self.stop_or_start(&CallScope::of(&request), request.into_inner(), attempt)
+        self.stop_or_start(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -198,7 +199,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RollbackServiceRequest>,
     ) -> RpcResult<v1::RollbackServiceResponse> {
-        self.roll_back(&CallScope::of(&request), request.into_inner())
+        self.roll_back(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -215,7 +216,8 @@ impl Control for ControlService {
         &self,
         request: Request<v1::PauseUpdateRequest>,
     ) -> RpcResult<v1::PauseUpdateResponse> {
-        self.pause(&CallScope::of(&request), request.into_inner())
+        let author = &Author::of(&request)?;
+        self.pause(author, &CallScope::of(&request), request.into_inner())
             .await
             .map(Response::new)
     }
@@ -232,8 +234,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::DeployStackRequest>,
     ) -> RpcResult<v1::DeployStackResponse> {
-        let attempt = Attempt::from_request(&request);
-        self.deploy(&CallScope::of(&request), request.into_inner(), attempt)
+        self.deploy(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -242,7 +243,13 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RollbackStackRequest>,
     ) -> RpcResult<v1::DeployStackResponse> {
-        self.roll_back_stack(&CallScope::of(&request), request.into_inner())
+        self.roll_back_stack(&Author::of(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn take_down(&self, request: Request<v1::TakeDownRequest>) -> RpcResult<v1::RemoveStackResponse> {
+        self.take_project_down(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -284,14 +291,20 @@ impl Control for ControlService {
     }
 
     async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> RpcResult<v1::SetQuotaResponse> {
-        self.store_quota(request.into_inner()).await.map(Response::new)
+        let author = &Author::of(&request)?;
+        self.store_quota(author, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn remove_quota(
         &self,
         request: Request<v1::RemoveQuotaRequest>,
     ) -> RpcResult<v1::RemoveQuotaResponse> {
-        self.delete_quota(request.into_inner()).await.map(Response::new)
+        let author = &Author::of(&request)?;
+        self.delete_quota(author, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn list_quotas(
@@ -305,7 +318,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RemoveStackRequest>,
     ) -> RpcResult<v1::RemoveStackResponse> {
-        self.remove_stack_named(&CallScope::of(&request), request.into_inner())
+        self.remove_stack_named(&Author::of(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -314,8 +327,9 @@ impl Control for ControlService {
         &self,
         request: Request<v1::CreateNetworkRequest>,
     ) -> RpcResult<v1::CreateNetworkResponse> {
+        let author = &Author::of(&request)?;
         let scope = CallScope::of(&request);
-        self.add_network(&scope, request.into_inner())
+        self.add_network(author, &scope, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -351,9 +365,10 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RemoveNetworkRequest>,
     ) -> RpcResult<v1::RemoveNetworkResponse> {
+        let author = &Author::of(&request)?;
         let node = self.receiving_node(&request);
         let scope = CallScope::of(&request);
-        self.delete_network(&scope, &node, request.into_inner())
+        self.delete_network(author, &scope, &node, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -423,8 +438,9 @@ impl Control for ControlService {
         &self,
         request: Request<v1::UpdateNodeRequest>,
     ) -> RpcResult<v1::UpdateNodeResponse> {
+        let author = &Author::of(&request)?;
         let receiving = self.receiving_node(&request);
-        self.change_node(request.into_inner(), &receiving)
+        self.change_node(author, request.into_inner(), &receiving)
             .await
             .map(Response::new)
     }
@@ -433,8 +449,9 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> RpcResult<v1::RemoveNodeResponse> {
+        let author = &Author::of(&request)?;
         let receiving = self.receiving_node(&request);
-        self.delete_node(request.into_inner(), &receiving)
+        self.delete_node(author, request.into_inner(), &receiving)
             .await
             .map(Response::new)
     }
@@ -443,7 +460,10 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RotateJoinTokenRequest>,
     ) -> RpcResult<v1::RotateJoinTokenResponse> {
-        self.rotate_token(request.into_inner()).await.map(Response::new)
+        let author = &Author::of(&request)?;
+        self.rotate_token(author, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn get_unlock_key(
@@ -457,7 +477,8 @@ impl Control for ControlService {
         &self,
         request: Request<v1::RotateUnlockKeyRequest>,
     ) -> RpcResult<v1::RotateUnlockKeyResponse> {
-        self.replace_unlock_key(request.into_inner())
+        let author = &Author::of(&request)?;
+        self.replace_unlock_key(author, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -467,14 +488,20 @@ impl Control for ControlService {
         request: Request<v1::UpdateClusterRequest>,
     ) -> RpcResult<v1::UpdateClusterResponse> {
         write::check_lockout(&request)?;
-        self.change_cluster(request.into_inner()).await.map(Response::new)
+        let author = &Author::of(&request)?;
+        self.change_cluster(author, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn finalize_upgrade(
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> RpcResult<v1::FinalizeUpgradeResponse> {
-        self.finalize(request.into_inner()).await.map(Response::new)
+        let author = &Author::of(&request)?;
+        self.finalize(author, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn get_cluster(

@@ -54,6 +54,7 @@ impl History for HistoryService {
         let request = request.into_inner();
         let mut timeline = Timeline::new(&view, &request)?;
         let query = v1::NodeHistoryRequest {
+            names: Vec::new(),
             services: timeline.services.keys().cloned().collect(),
             since: request.since,
             until: request.until,

@@ -4,7 +4,8 @@
 //! data, since every node can reach one even behind a firewall or NAT. Chunks are forwarded with backpressure
 //! and never stored. A node that should pull from the registry gets the stored login.
 
-use super::{control::write::parse_request_id, write_error_status};
+use super::control::write::parse_request_id;
+use crate::services::author::Author;
 use crate::{
     access::caller_node,
     driver::DriverHandle,
@@ -162,6 +163,7 @@ impl Images for ImagesService {
         &self,
         request: Request<v1::KeepLoginRequest>,
     ) -> Result<Response<v1::KeepLoginResponse>, Status> {
+        let author = &Author::of(&request)?;
         let message = request.into_inner();
         let login = message
             .login
@@ -200,10 +202,7 @@ impl Images for ImagesService {
                     continue;
                 }
             }
-            self.handle
-                .propose(write, None)
-                .await
-                .map_err(write_error_status)?;
+            author.propose(&self.handle, write, None).await?;
         }
         let position = Some(Position::of(&self.handle.view()).into());
         Ok(Response::new(v1::KeepLoginResponse { position, warnings }))

@@ -85,7 +85,7 @@ impl Members for MembersService {
             key_digest,
         };
         self.handle
-            .propose(announce, None)
+            .propose_unattended(announce, None)
             .await
             .map_err(write_error_status)?;
         let managers = manager_addresses(&self.handle.view());

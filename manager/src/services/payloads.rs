@@ -6,8 +6,10 @@
 
 use super::{
     control::write::{parse_request_id, parse_spec, unexpected_response},
-    refusal_status, write_error_status,
+    refusal_status,
+    survey::Surveyor,
 };
+use crate::services::author::Author;
 use crate::{
     access::{CallScope, caller_node},
     driver::DriverHandle,
@@ -21,7 +23,6 @@ use shoal_core::{
     model::{Payload, PayloadKey, PayloadKind, Version},
     plan::dispatcher::{Position, payload_contents},
     request::{Request as Write, Response as WriteResponse},
-    review::secrets::of_rotation,
     store::{StoreView, resolve},
 };
 use tonic::{Request, Response, Status};
@@ -31,16 +32,19 @@ type RpcResult<T> = Result<Response<T>, Status>;
 #[derive(Debug)]
 pub(crate) struct PayloadsService {
     handle: DriverHandle,
+    surveyor: Surveyor,
 }
 
 impl PayloadsService {
-    pub(crate) fn new(handle: DriverHandle) -> Self {
-        Self { handle }
+    pub(crate) fn new(surveyor: Surveyor) -> Self {
+        Self {
+            handle: surveyor.handle.clone(),
+            surveyor,
+        }
     }
 
-    async fn propose(&self, write: Write, id: &str) -> Result<WriteResponse, Status> {
-        let result = self.handle.propose(write, parse_request_id(id)?).await;
-        result.map_err(write_error_status)
+    async fn propose(&self, author: &Author, write: Write, id: &str) -> Result<WriteResponse, Status> {
+        author.propose(&self.handle, write, parse_request_id(id)?).await
     }
 
     /// Returns a position at or after the entry of the write that just completed.
@@ -77,13 +81,17 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::CreatePayloadRequest>,
     ) -> RpcResult<v1::CreatePayloadResponse> {
+        let author = &Author::of(&request)?;
         let scope = CallScope::of(&request);
         let message = request.into_inner();
         let write = Write::CreatePayload {
             spec: parse_spec(message.spec)?,
             content: message.content.into(),
         };
-        match self.propose(scope.write(write), &message.request_id).await? {
+        match self
+            .propose(author, scope.write(write), &message.request_id)
+            .await?
+        {
             WriteResponse::Payload { id, .. } => Ok(Response::new(v1::CreatePayloadResponse {
                 id: id.to_string(),
                 position: self.position(),
@@ -96,10 +104,9 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::UpdatePayloadRequest>,
     ) -> RpcResult<v1::UpdatePayloadResponse> {
-        let scope = CallScope::of(&request);
+        let author = &Author::of(&request)?;
         let message = request.into_inner();
         let kind = parse_kind(message.kind)?;
-        let before = self.handle.view();
         let write = Write::UpdatePayload {
             kind,
             reference: message.reference,
@@ -107,18 +114,10 @@ impl Payloads for PayloadsService {
             labels: message.labels,
             content: message.content.map(Into::into),
         };
-        let mut warnings = Vec::new();
-        let services = match self.propose(scope.write(write), &message.request_id).await? {
-            WriteResponse::Payload { id, services } => {
-                let version = self.handle.view().payload(&id).map(|new| new.version);
-                let rotated = before.payload(&id).filter(|old| Some(old.version) != version);
-                warnings.extend(
-                    rotated
-                        .and_then(|old| of_rotation(&before, old))
-                        .map(|finding| finding.message),
-                );
-                services
-            }
+        let written = self.surveyor.write(author, write, &message.request_id).await?;
+        let warnings = written.warnings();
+        let services = match written.response {
+            WriteResponse::Payload { services, .. } => services,
             // A retried request that had already taken effect.
             WriteResponse::Done => Vec::new(),
             other => return Err(unexpected_response(&other)),
@@ -175,13 +174,17 @@ impl Payloads for PayloadsService {
         &self,
         request: Request<v1::RemovePayloadRequest>,
     ) -> RpcResult<v1::RemovePayloadResponse> {
+        let author = &Author::of(&request)?;
         let scope = CallScope::of(&request);
         let message = request.into_inner();
         let write = Write::RemovePayload {
             kind: parse_kind(message.kind)?,
             reference: message.reference,
         };
-        let id = match self.propose(scope.write(write), &message.request_id).await? {
+        let id = match self
+            .propose(author, scope.write(write), &message.request_id)
+            .await?
+        {
             WriteResponse::Payload { id, .. } => id.to_string(),
             // A retried request that had already taken effect.
             WriteResponse::Done => String::new(),

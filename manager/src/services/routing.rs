@@ -6,6 +6,7 @@ mod feed;
 mod maintenance;
 
 use super::{control::write::parse_request_id, volumes::RpcResult, write_error_status};
+use crate::services::author::Author;
 use crate::{
     access::{CallScope, caller_node},
     driver::{DriverHandle, proxy_reports::NodeReport},
@@ -93,8 +94,10 @@ impl Routing for RoutingService {
         &self,
         request: Request<v1::RetryOrdersRequest>,
     ) -> RpcResult<v1::RetryOrdersResponse> {
+        let author = &Author::of(&request)?;
         let v1::RetryOrdersRequest { host, request_id } = request.into_inner();
-        self.propose(RoutingChange::Retry { host }, &request_id).await?;
+        self.propose(author, RoutingChange::Retry { host }, &request_id)
+            .await?;
         Ok(Response::new(v1::RetryOrdersResponse {}))
     }
 
@@ -102,8 +105,10 @@ impl Routing for RoutingService {
         &self,
         request: Request<v1::RetryOrdersRequest>,
     ) -> RpcResult<v1::RetryOrdersResponse> {
+        let author = &Author::of(&request)?;
         let v1::RetryOrdersRequest { host, request_id } = request.into_inner();
         self.propose(
+            author,
             RoutingChange::Renew {
                 host: host.unwrap_or_default(),
             },
@@ -114,16 +119,16 @@ impl Routing for RoutingService {
     }
 
     async fn promote(&self, request: Request<v1::PromoteRequest>) -> RpcResult<v1::PromoteResponse> {
+        let author = &Author::of(&request)?;
         let scope = CallScope::of(&request);
         let v1::PromoteRequest {
             reference,
             request_id,
         } = request.into_inner();
         let write = scope.write(Write::ChangeRouting(RoutingChange::Promote { reference }));
-        self.handle
-            .propose(write, parse_request_id(&request_id)?)
-            .await
-            .map_err(write_error_status)?;
+        author
+            .propose(&self.handle, write, parse_request_id(&request_id)?)
+            .await?;
         Ok(Response::new(v1::PromoteResponse {}))
     }
 
@@ -131,17 +136,17 @@ impl Routing for RoutingService {
         &self,
         request: Request<v1::SetMaintenanceRequest>,
     ) -> RpcResult<v1::SetMaintenanceResponse> {
+        let author = &Author::of(&request)?;
         let scope = CallScope::of(&request);
         let request = request.into_inner();
         let write = scope.write(Write::ChangeRouting(RoutingChange::Maintain {
             reference: request.reference.clone(),
             maintenance: request.maintenance.map(TryInto::try_into).transpose()?,
         }));
-        let written = self
-            .handle
-            .propose(write, parse_request_id(&request.request_id)?)
+        let written = author
+            .propose(&self.handle, write, parse_request_id(&request.request_id)?)
             .await;
-        written.map_err(write_error_status)?;
+        written?;
         Ok(Response::new(v1::SetMaintenanceResponse {
             unconfirmed_nodes: maintenance::unconfirmed(&self.handle.view(), &self.nodes, &request.reference)
                 .await,
@@ -170,7 +175,11 @@ impl Routing for RoutingService {
 
     async fn report_proxy(&self, request: Request<v1::ProxyReport>) -> RpcResult<v1::ReportProxyResponse> {
         for failure in self.record(node_of(&request)?, request.get_ref()) {
-            self.propose(failure, "").await?;
+            let failure = Write::ChangeRouting(failure);
+            self.handle
+                .propose_unattended(failure, None)
+                .await
+                .map_err(write_error_status)?;
         }
         let view = self.handle.view();
         let waiting = request.get_ref().waiting.iter().take(routes::MAX_ROUTES);
@@ -178,7 +187,11 @@ impl Routing for RoutingService {
             Vec::from_iter(waiting.filter_map(|id| autoscaler::wake(view.service(&id.parse().ok()?)?)))
         {
             // The node repeats its report while requests wait.
-            drop(self.handle.propose(Write::ChangeAutomation(change), None).await);
+            drop(
+                self.handle
+                    .propose_unattended(Write::ChangeAutomation(change), None)
+                    .await,
+            );
         }
         Ok(Response::new(v1::ReportProxyResponse {}))
     }
@@ -201,12 +214,11 @@ impl RoutingService {
         }
     }
 
-    async fn propose(&self, change: RoutingChange, id: &str) -> Result<(), Status> {
-        let result = self
-            .handle
-            .propose(Write::ChangeRouting(change), parse_request_id(id)?)
+    async fn propose(&self, author: &Author, change: RoutingChange, id: &str) -> Result<(), Status> {
+        let result = author
+            .propose(&self.handle, Write::ChangeRouting(change), parse_request_id(id)?)
             .await;
-        result.map(drop).map_err(write_error_status)
+        result.map(drop)
     }
 
     /// Stores a report, and returns the failures of canaries that the new totals show.

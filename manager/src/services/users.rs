@@ -4,7 +4,8 @@
 
 mod tokens;
 
-use super::{control::write::parse_request_id, write_error_status};
+use super::control::write::parse_request_id;
+use crate::services::author::Author;
 use crate::{
     access::{CallScope, Caller, Peer, user_rights},
     audit::AuditLog,
@@ -34,11 +35,9 @@ impl UsersService {
         Self { handle, audit }
     }
 
-    async fn propose(&self, change: UserChange, id: &str) -> Result<(), Status> {
-        let written = self
-            .handle
-            .propose(Write::ChangeUser(change), parse_request_id(id)?);
-        written.await.map(drop).map_err(write_error_status)
+    async fn propose(&self, author: &Author, change: UserChange, id: &str) -> Result<(), Status> {
+        let written = author.propose(&self.handle, Write::ChangeUser(change), parse_request_id(id)?);
+        written.await.map(drop)
     }
 }
 
@@ -53,6 +52,7 @@ impl Users for UsersService {
     }
 
     async fn set_user(&self, request: Request<v1::SetUserRequest>) -> RpcResult<v1::SetUserResponse> {
+        let author = &Author::of(&request)?;
         let v1::SetUserRequest {
             name,
             rights,
@@ -63,6 +63,7 @@ impl Users for UsersService {
             .ok_or_else(|| Malformed::new("rights", "is missing"))?
             .try_into()?;
         self.propose(
+            author,
             UserChange::Set {
                 name,
                 rights,
@@ -96,32 +97,50 @@ impl Users for UsersService {
     }
 
     async fn create_token(&self, request: Request<v1::CreateTokenRequest>) -> RpcResult<v1::IssuedToken> {
-        self.issue(peer(&request), request.get_ref(), CredentialKind::Token, None)
-            .await
+        let author = &Author::of(&request)?;
+        self.issue(
+            author,
+            peer(&request),
+            request.get_ref(),
+            CredentialKind::Token,
+            None,
+        )
+        .await
     }
 
     async fn invite(&self, request: Request<v1::CreateTokenRequest>) -> RpcResult<v1::IssuedToken> {
-        self.issue(peer(&request), request.get_ref(), CredentialKind::LoginCode, None)
-            .await
+        let author = &Author::of(&request)?;
+        self.issue(
+            author,
+            peer(&request),
+            request.get_ref(),
+            CredentialKind::LoginCode,
+            None,
+        )
+        .await
     }
 
     async fn create_login_code(
         &self,
         request: Request<v1::CreateLoginCodeRequest>,
     ) -> RpcResult<v1::IssuedToken> {
-        self.issue_own_code(peer(&request)).await
+        let author = &Author::of(&request)?;
+        self.issue_own_code(author, peer(&request)).await
     }
 
     async fn login(&self, request: Request<v1::LoginRequest>) -> RpcResult<v1::IssuedToken> {
-        self.exchange_code(&request.get_ref().code).await
+        let author = &Author::of(&request)?;
+        self.exchange_code(author, &request.get_ref().code).await
     }
 
     async fn logout(&self, request: Request<v1::LogoutRequest>) -> RpcResult<v1::LogoutResponse> {
+        let author = &Author::of(&request)?;
         if let Some(session) = self
             .credential(peer(&request))
             .filter(|it| it.kind == CredentialKind::Session)
         {
             self.propose(
+                author,
                 UserChange::RevokeCertificate {
                     reference: session.id(),
                 },
@@ -136,8 +155,10 @@ impl Users for UsersService {
         &self,
         request: Request<v1::RemoveUserRequest>,
     ) -> RpcResult<v1::RemoveUserResponse> {
+        let author = &Author::of(&request)?;
         let v1::RemoveUserRequest { name, request_id } = request.into_inner();
-        self.propose(UserChange::Remove { name }, &request_id).await?;
+        self.propose(author, UserChange::Remove { name }, &request_id)
+            .await?;
         Ok(Response::new(v1::RemoveUserResponse {}))
     }
 
@@ -145,11 +166,12 @@ impl Users for UsersService {
         &self,
         request: Request<v1::RevokeCertificateRequest>,
     ) -> RpcResult<v1::RevokeCertificateResponse> {
+        let author = &Author::of(&request)?;
         let v1::RevokeCertificateRequest {
             reference,
             request_id,
         } = request.into_inner();
-        self.propose(UserChange::RevokeCertificate { reference }, &request_id)
+        self.propose(author, UserChange::RevokeCertificate { reference }, &request_id)
             .await?;
         Ok(Response::new(v1::RevokeCertificateResponse {}))
     }

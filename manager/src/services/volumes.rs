@@ -5,7 +5,8 @@ mod mirrors;
 mod restore;
 mod trash;
 
-use super::{control::write::parse_request_id, refusal_status, write_error_status};
+use super::{control::write::parse_request_id, refusal_status};
+use crate::services::author::Author;
 use crate::{
     access::CallScope,
     driver::DriverHandle,
@@ -25,7 +26,7 @@ use shoal_api::{
     v1::{self, ErrorCode, data_job::Action, volumes_server::Volumes},
 };
 use shoal_core::{
-    data::volumes::{backups, usage},
+    data::volumes::{backups, holds, usage},
     model::{Backup, IdGen, NodeId, OperationId, Repository},
     request::{OperationRequest, Request as Write, VolumeChange},
     store::resolve,
@@ -68,26 +69,28 @@ impl VolumesService {
         }
     }
 
-    pub(super) async fn write(&self, write: Write, request_id: &str) -> Result<(), Status> {
-        self.handle
-            .propose(write, parse_request_id(request_id)?)
+    pub(super) async fn write(&self, author: &Author, write: Write, request_id: &str) -> Result<(), Status> {
+        author
+            .propose(&self.handle, write, parse_request_id(request_id)?)
             .await
             .map(drop)
-            .map_err(write_error_status)
     }
 
     /// Starts an operation. Its id follows from the request's id and `part`, so a retry starts no second one.
     async fn start_part(
         &self,
+        author: &Author,
         request: OperationRequest,
         request_id: &str,
         part: &str,
     ) -> Result<String, Status> {
-        self.start_as(&CallScope::All, request, request_id, part).await
+        self.start_as(author, &CallScope::All, request, request_id, part)
+            .await
     }
 
     async fn start_as(
         &self,
+        author: &Author,
         scope: &CallScope,
         request: OperationRequest,
         request_id: &str,
@@ -103,6 +106,7 @@ impl VolumesService {
         };
         let id = OperationId::mint(&mut IdGen::new(seed));
         self.write(
+            author,
             scope.write(Write::ChangeVolumes(VolumeChange::Start {
                 id: id.clone(),
                 request,
@@ -115,10 +119,11 @@ impl VolumesService {
 
     pub(super) async fn start(
         &self,
+        author: &Author,
         request: OperationRequest,
         request_id: &str,
     ) -> RpcResult<v1::StartedOperations> {
-        let ids = vec![self.start_part(request, request_id, "").await?];
+        let ids = vec![self.start_part(author, request, request_id, "").await?];
         Ok(Response::new(v1::StartedOperations {
             ids,
             ..v1::StartedOperations::default()
@@ -219,6 +224,9 @@ impl Volumes for VolumesService {
             policy: own.cloned().map(Into::into),
             effective_policy: effective.map(Into::into),
             hooks: record.map(|record| record.hooks.clone().into()),
+            deleting_nodes: holds::deleting_nodes(&view, name)
+                .map(|node| node.name().to_owned())
+                .collect(),
         }))
     }
 
@@ -226,6 +234,7 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::SetVolumeSettingsRequest>,
     ) -> RpcResult<v1::SetVolumeSettingsResponse> {
+        let author = &Author::of(&request)?;
         let v1::SetVolumeSettingsRequest {
             name,
             policy,
@@ -243,7 +252,8 @@ impl Volumes for VolumesService {
             policy,
             hooks: hooks.unwrap_or_default().try_into()?,
         };
-        self.write(Write::ChangeVolumes(change), &request_id).await?;
+        self.write(author, Write::ChangeVolumes(change), &request_id)
+            .await?;
         Ok(Response::new(v1::SetVolumeSettingsResponse {
             warnings: warnings.unwrap_or_default(),
         }))
@@ -253,9 +263,14 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::ForgetVolumeRequest>,
     ) -> RpcResult<v1::ForgetVolumeResponse> {
+        let author = &Author::of(&request)?;
         let v1::ForgetVolumeRequest { name, request_id } = request.into_inner();
-        self.write(Write::ChangeVolumes(VolumeChange::Forget { name }), &request_id)
-            .await?;
+        self.write(
+            author,
+            Write::ChangeVolumes(VolumeChange::Forget { name }),
+            &request_id,
+        )
+        .await?;
         Ok(Response::new(v1::ForgetVolumeResponse {}))
     }
 
@@ -263,6 +278,7 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::BackUpVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
+        let author = &Author::of(&request)?;
         let scope = CallScope::of(&request);
         let request = request.into_inner();
         let consistency = request
@@ -276,7 +292,10 @@ impl Volumes for VolumesService {
             consistency,
             is_scheduled: false,
         };
-        let ids = vec![self.start_as(&scope, backup, &request.request_id, "").await?];
+        let ids = vec![
+            self.start_as(author, &scope, backup, &request.request_id, "")
+                .await?,
+        ];
         Ok(Response::new(v1::StartedOperations {
             ids,
             ..Default::default()
@@ -287,7 +306,8 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::RestoreVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
-        self.restore(request.into_inner()).await
+        let author = &Author::of(&request)?;
+        self.restore(author, request.into_inner()).await
     }
 
     async fn restore_volume_path(
@@ -308,9 +328,10 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::RecoverVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
+        let author = &Author::of(&request)?;
         let request = request.into_inner();
         let mut response = v1::StartedOperations::default();
-        let kept = self.recover_mirrors(&request, &mut response).await?;
+        let kept = self.recover_mirrors(author, &request, &mut response).await?;
         // A node whose mirror is broken need not be down.
         let groups = backups::lost_groups(&self.handle.view(), request.node.as_deref()).or_else(|it| {
             if kept.is_empty() {
@@ -324,7 +345,9 @@ impl Volumes for VolumesService {
             if group.volumes.is_empty() {
                 continue;
             }
-            let result = self.recover(&group, &request, &mut response.warnings).await;
+            let result = self
+                .recover(author, &group, &request, &mut response.warnings)
+                .await;
             record(&mut response, (group.volumes.keys(), &group.hostname), result)?;
         }
         Ok(Response::new(response))
@@ -343,7 +366,8 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::UndeleteVolumesRequest>,
     ) -> RpcResult<v1::UndeleteVolumesResponse> {
-        self.undelete(&CallScope::of(&request), request.get_ref())
+        let author = &Author::of(&request)?;
+        self.undelete(author, &CallScope::of(&request), request.get_ref())
             .await
             .map(Response::new)
     }
@@ -352,6 +376,7 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::MoveVolumesRequest>,
     ) -> RpcResult<v1::StartedOperations> {
+        let author = &Author::of(&request)?;
         let v1::MoveVolumesRequest {
             names,
             from,
@@ -363,10 +388,12 @@ impl Volumes for VolumesService {
         let node_to_empty = if names.is_empty() { from.as_deref() } else { None };
         let Some(node) = node_to_empty else {
             let mut names = names.into_iter().collect();
-            self.move_mirrors(&mut names, to.as_ref(), &mut response).await?;
+            self.move_mirrors(author, &mut names, to.as_ref(), &mut response)
+                .await?;
             if response.mirrors.is_empty() || !names.is_empty() {
                 response.ids.push(
                     self.start_part(
+                        author,
                         OperationRequest::Move {
                             names,
                             from,
@@ -383,7 +410,8 @@ impl Volumes for VolumesService {
         };
         let node = &resolve::node(&view, node).map_err(refusal_status)?.id;
         for mut names in usage::moving_groups(&view, node) {
-            self.move_mirrors(&mut names, to.as_ref(), &mut response).await?;
+            self.move_mirrors(author, &mut names, to.as_ref(), &mut response)
+                .await?;
             if names.is_empty() {
                 continue;
             }
@@ -394,7 +422,12 @@ impl Volumes for VolumesService {
                 empties_node: true,
             };
             let result = self
-                .start_part(request, &request_id, names.first().map_or("", String::as_str))
+                .start_part(
+                    author,
+                    request,
+                    &request_id,
+                    names.first().map_or("", String::as_str),
+                )
                 .await;
             record(&mut response, (names.iter(), &host_name(&view, node)), result)?;
         }
@@ -453,8 +486,10 @@ impl Volumes for VolumesService {
         &self,
         request: Request<v1::CancelOperationsRequest>,
     ) -> RpcResult<v1::CancelOperationsResponse> {
+        let author = &Author::of(&request)?;
         let v1::CancelOperationsRequest { volume, request_id } = request.into_inner();
         self.write(
+            author,
             Write::ChangeVolumes(VolumeChange::Cancel { name: volume }),
             &request_id,
         )

@@ -23,10 +23,7 @@ use crate::{
 use shoal_api::{
     convert::{Details, status},
     limits::STREAM_CHUNKS,
-    v1::{
-        ErrorCode, LogCursor, LogOptions, LogsRequest, LogsResponse, TaskLines, logs_request,
-        logs_server::Logs,
-    },
+    v1::{ErrorCode, LogCursor, LogOptions, LogsRequest, LogsResponse, TaskLines, logs_server::Logs},
 };
 use shoal_core::{
     MAX_LOG_CONTEXT, log_pattern,
@@ -83,17 +80,13 @@ impl Logs for LogsService {
         } = request.into_inner();
         let options = options.unwrap_or_default();
         check_options(&options)?;
-        let reference = match of {
-            Some(logs_request::Of::Service(reference) | logs_request::Of::Task(reference)) => reference,
-            None => String::new(),
-        };
         // Take the state and events from the same position, so that no task is missed or added twice.
         let subscription = self
             .handle
             .subscribe(None)
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let view = subscription.view;
-        let target = log_target::resolve_target(&scope.view(view.clone()), &reference);
+        let target = log_target::resolve(&scope, &view, of, include_removed);
         let target = target.map_err(|rejection| scope.lookup_error(rejection))?;
         let (output, received) = mpsc::channel(STREAM_CHUNKS);
         let is_shared = matches!(&target, LogTarget::Service(service) if service.spec.own.is_none());
@@ -109,6 +102,13 @@ impl Logs for LogsService {
             tasks: JoinSet::new(),
         };
         match target {
+            LogTarget::Removed { names, missing } => {
+                let found = reader.add_removed_logs(&self.nodes, &view, names).await;
+                if let (0, Some(rejection)) = (found, missing) {
+                    return Err(scope.lookup_error(rejection));
+                }
+                tokio::spawn(async move { reader.drain().await });
+            }
             LogTarget::Task(task) => {
                 reader.add_task(&view, task);
                 tokio::spawn(async move { reader.drain().await });

@@ -195,8 +195,8 @@ async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     };
     let obstacle = "attempting to demote the last manager of the swarm";
     let result = app.shoald.control().update_node(rpc).await;
-    result.map_err(|status| in_use_error(status, "node", &reference, obstacle))?;
-    Ok(empty(StatusCode::OK))
+    let response = result.map_err(|status| in_use_error(status, "node", &reference, obstacle))?;
+    Ok(crate::response::with_warnings(&response.get_ref().warnings))
 }
 
 #[cfg(test)]

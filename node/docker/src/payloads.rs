@@ -225,8 +225,8 @@ async fn update(app: App, request: Request, kind: PayloadKind) -> Result<HttpRes
         request_id: request_id(),
     };
     let result = app.shoald.payloads().update_payload(rpc).await;
-    result.map_err(|status| swarm_error(status, kind.name(), &reference))?;
-    Ok(empty(StatusCode::OK))
+    let response = result.map_err(|status| swarm_error(status, kind.name(), &reference))?;
+    Ok(crate::response::with_warnings(&response.get_ref().warnings))
 }
 
 /// Rejects a new name with Swarm's message. The update RPC has no name, so it would be lost silently.

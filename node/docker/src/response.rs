@@ -35,6 +35,15 @@ pub(crate) fn empty(status: StatusCode) -> HttpResponse {
     response
 }
 
+/// Answers a write for which Docker sends no body. The review's findings are added as one if there are any.
+pub(crate) fn with_warnings(warnings: &[String]) -> HttpResponse {
+    if warnings.is_empty() {
+        empty(StatusCode::OK)
+    } else {
+        json(&serde_json::json!({"Warnings": warnings}))
+    }
+}
+
 pub(crate) fn text(text: &'static str) -> HttpResponse {
     with_type(StatusCode::OK, "text/plain; charset=utf-8", full_body(text))
 }

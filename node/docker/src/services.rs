@@ -9,11 +9,10 @@ use crate::{
     error::ApiError,
     logs,
     request::Request,
-    response::{HttpResponse, empty, json},
+    response::{HttpResponse, json},
     shoald::request_id,
     stacks,
 };
-use http::StatusCode;
 use serde_json::Value;
 use shoal_api::v1;
 use shoal_core::model::{Revision, Service};
@@ -153,7 +152,7 @@ async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
         reference: service.id.to_string(),
         request_id: request_id(),
     };
-    app.shoald.control().remove_service(rpc).await?;
+    let response = app.shoald.control().remove_service(rpc).await?;
     stacks::remove_if_empty(&app, &summary.stack_name).await?;
-    Ok(empty(StatusCode::OK))
+    Ok(crate::response::with_warnings(&response.get_ref().warnings))
 }

@@ -86,7 +86,7 @@ impl RunningRoles {
             node: self.node(),
             to,
         };
-        let result = handle.propose(request, None).await;
+        let result = handle.propose_unattended(request, None).await;
         result.map_err(|error| RolesError::Convert(error_chain(&error)))?;
         let view = handle.read_index().await;
         view.map_err(|error| RolesError::Convert(error_chain(&error)))

@@ -3,6 +3,7 @@
 //! `<state>/services/<service id>/` has the timeline's entries as JSON lines, and for each container a link
 //! `<service name>.<slot>.<container id>` to the directory of its log. The links are the index, and give log collectors the
 //! service's name. A link that dangles stands for a deleted log, until a sweep folds it into the file `deleted`.
+//! `<state>/stacks/<stack>/<service name>.<service id>` links to that directory, so that a name finds the logs of removed services.
 
 use super::entries::Entry;
 use super::retention::{LogRetention, Piece, surplus};
@@ -38,6 +39,7 @@ const PROTECTED_FILES: u32 = 2;
 pub(super) struct HistoryFiles {
     services: PathBuf,
     logs: PathBuf,
+    stacks: PathBuf,
     retention: LogRetention,
 }
 
@@ -52,6 +54,7 @@ impl HistoryFiles {
         Self {
             services: state_dir.join("services"),
             logs: state_dir.join("logs"),
+            stacks: state_dir.join("stacks"),
             retention,
         }
     }
@@ -84,12 +87,43 @@ impl HistoryFiles {
         if !self.logs.join(container.as_str()).exists() {
             return Ok(());
         }
-        let link = self.create_dir(&task.service)?.join(name);
-        if link.is_symlink() {
-            Ok(())
-        } else {
-            std::os::unix::fs::symlink(target, link)
+        ensure_link(&target, &self.create_dir(&task.service)?.join(name))?;
+        // The names of one-off runs are reused, so they must not find the logs of earlier runs.
+        let (Some(stack), None) = (self.stack_dir(&task.stack_name), &task.service_lifecycle.run_of) else {
+            return Ok(());
+        };
+        fs::create_dir_all(&stack)?;
+        let target = Path::new("../../services").join(task.service.as_str());
+        ensure_link(
+            &target,
+            &stack.join(format!("{}.{}", task.service_name, task.service)),
+        )
+    }
+
+    /// Returns `None` for a text that is not the name of a stack.
+    fn stack_dir(&self, stack: &str) -> Option<PathBuf> {
+        (!stack.is_empty() && !stack.starts_with('.') && !stack.contains('/'))
+            .then(|| self.stacks.join(stack))
+    }
+
+    /// Returns the services that a request asks for by id or by name. The latter have their names.
+    fn requested(&self, request: &v1::NodeHistoryRequest) -> BTreeMap<ServiceId, String> {
+        let ids = request.services.iter().filter_map(|id| id.parse().ok());
+        let mut services = BTreeMap::from_iter(ids.map(|id| (id, String::new())));
+        for wanted in &request.names {
+            let parse = |link: PathBuf| {
+                let (name, id) = link.file_name()?.to_str()?.rsplit_once('.')?;
+                let id: ServiceId = id.parse().ok()?;
+                (wanted.service.is_empty() || wanted.service == name).then(|| (id, name.to_owned()))
+            };
+            services.extend(
+                self.stack_dir(&wanted.stack)
+                    .iter()
+                    .flat_map(|dir| children(dir))
+                    .filter_map(parse),
+            );
         }
+        services
     }
 
     pub(super) fn read(
@@ -100,11 +134,7 @@ impl HistoryFiles {
         let range = request.since.unwrap_or(i64::MIN)..=request.until.unwrap_or(i64::MAX);
         let mut response = v1::NodeHistoryResponse::default();
         let mut deleted = Vec::new();
-        for service in request
-            .services
-            .iter()
-            .filter_map(|id| id.parse::<ServiceId>().ok())
-        {
+        for (service, name) in self.requested(request) {
             let dir = self.services.join(service.as_str());
             if !request.logs {
                 deleted.push(modified(&dir.join(DELETED_ENTRIES)));
@@ -122,7 +152,10 @@ impl HistoryFiles {
             for link in links(&dir).into_values() {
                 deleted.push(link.deleted_until());
                 let kept = link.kept(current).filter(|log| log.last_write >= *range.start());
-                response.logs.extend(kept);
+                response.logs.extend(kept.map(|log| v1::KeptLog {
+                    service_name: name.clone(),
+                    ..log
+                }));
             }
         }
         let deleted = deleted.into_iter().flatten().max().map(|time| to_wall(time).0);
@@ -220,6 +253,13 @@ impl HistoryFiles {
                 drop(fs::remove_dir_all(dir));
             }
         }
+        for stack in children(&self.stacks) {
+            children(&stack)
+                .filter(|link| !link.exists())
+                .for_each(|link| drop(fs::remove_file(link)));
+            // This fails while it has a link.
+            drop(fs::remove_dir(stack));
+        }
     }
 
     fn create_dir(&self, service: &ServiceId) -> io::Result<PathBuf> {
@@ -260,6 +300,7 @@ impl Link {
             slot: Some(self.slot.clone().into()),
             // The clock of files is coarser than that of lines.
             last_write: to_wall(last_write + Duration::from_secs(1)).0,
+            service_name: String::new(),
         })
     }
 }
@@ -315,6 +356,14 @@ fn generations(dir: &Path, container: &ContainerId) -> impl Iterator<Item = (Pat
     };
     // A rotation moves a gap through the numbers.
     BTreeMap::from_iter(children(dir).filter_map(describe)).into_values()
+}
+
+fn ensure_link(target: &Path, link: &Path) -> io::Result<()> {
+    if link.is_symlink() {
+        Ok(())
+    } else {
+        std::os::unix::fs::symlink(target, link)
+    }
 }
 
 fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -51,6 +51,7 @@ fn a_log_is_found_until_it_expires_and_is_then_reported_as_deleted() {
     }
     let read = |since: Option<WallTime>, current: &[_]| {
         let request = v1::NodeHistoryRequest {
+            names: Vec::new(),
             services: vec![task.service.to_string()],
             since: since.map(|time| time.0),
             logs: true,

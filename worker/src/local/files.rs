@@ -6,17 +6,21 @@ use super::images::{parse_reference, reader};
 use super::{Blob, LocalService, error_status, target::Target};
 use crate::clock;
 use crate::session::board::PostedReport;
+use crate::tasks::assignment::AssignedTask;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use shoal_agent_runtime::{
     ChangeKind, CommitError, CommitSpec, ContainerSpec, FileStream, FilesError, FilesRoot, Network, PathStat,
     PinnedImage, PutFiles,
 };
+use shoal_agent_runtime::{Mount, MountKind};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{
     self, ErrorCode, container_path_read_response::Response, container_path_write_request::Request,
 };
 use shoal_core::error_chain;
+use shoal_core::model::MountSource;
+use std::path::Path;
 use tonic::{Status, Streaming};
 
 /// Number of changes per message, at a few hundred bytes each.
@@ -68,6 +72,9 @@ impl LocalService {
         };
         let target = self.resolve_settled(&options.container).await?;
         let at = self.files_root(&target).await;
+        let kept = self
+            .last_posted(&target)
+            .and_then(|posted| kept_paths(&posted.task, &at.mounts));
         let put = PutFiles {
             path: options.path,
             keep_kinds: options.keep_kinds,
@@ -80,7 +87,7 @@ impl LocalService {
         let written = self.runtime.write_path(at, put, archive).await;
         written.map_err(|error| to_status(&error))?;
         self.events.container(&target.container, "extract-to-dir", &[]);
-        Ok(v1::ContainerPathWriteResponse {})
+        Ok(v1::ContainerPathWriteResponse { kept })
     }
 
     pub(super) async fn export_container(
@@ -272,4 +279,28 @@ fn to_status(error: &FilesError) -> Status {
         details = details.with_field("path");
     }
     status(details)
+}
+
+/// Describes which of a replica's files its successor has. Returns `None` if the container keeps them all.
+fn kept_paths(task: &AssignedTask, mounts: &[Mount]) -> Option<v1::KeptPaths> {
+    let container = &task.spec.container;
+    let is_kept = |mount: &Mount| match mount.kind {
+        MountKind::Bind => true,
+        MountKind::Volume => {
+            let mut own = container
+                .mounts
+                .iter()
+                .filter(|own| Path::new(&own.target) == mount.target);
+            own.any(|own| matches!(own.source, MountSource::Volume { name: Some(_), .. }))
+                || (task.keeps_anonymous_volumes
+                    && !container.lifecycle.is_ephemeral(&mount.target.to_string_lossy()))
+        }
+        MountKind::Tmpfs | MountKind::Image => false,
+    };
+    (!task.own && !container.keeps_files()).then(|| v1::KeptPaths {
+        mounts: mounts
+            .iter()
+            .map(|mount| (mount.target.display().to_string(), is_kept(mount)))
+            .collect(),
+    })
 }

@@ -4,6 +4,7 @@
 
 mod automation;
 mod backup;
+mod memory;
 mod network;
 mod payload;
 mod routing;
@@ -199,6 +200,7 @@ impl ValueGen {
                     cpu: d.maybe(|d| CpuNanos(d.number())),
                     replicas: d.maybe(Self::number_u32),
                 }),
+                stacks: self.map(Self::stack_memory),
             },
         }
     }
@@ -670,6 +672,7 @@ impl ValueGen {
                 })
                 .into_iter()
                 .collect(),
+            pending: self.maybe(Self::pending_change),
             removal: self.maybe(|d| Removal {
                 after: d.list(Self::service_id).into_iter().collect(),
                 until: d.timestamp(),
@@ -863,12 +866,8 @@ impl ValueGen {
                 external_volumes: self.list(Self::text).into_iter().collect(),
             },
             revision: self.number(),
-            maintenance: self.maybe(|draw| shoal_core::model::Maintenance {
-                since: draw.wall(),
-                retry_after: draw.duration(),
-                allow: Vec::from_iter("192.0.2.0/24".parse()),
-                page: draw.text(),
-            }),
+            maintenance: self.maybe(Self::maintenance),
+            origin: self.maybe(Self::origin),
             deployed_at: self.maybe(Self::wall),
         }
     }

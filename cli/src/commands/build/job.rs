@@ -88,6 +88,7 @@ impl BuildJob {
         let (files, key) = read.await.context("cannot read the build context")??;
         let (request_files, files_requested) = key.map(|_| oneshot::channel()).unzip();
         self.options.context = key.map(|key| key.to_string()).unwrap_or_default();
+        let tags = self.options.references.clone();
         let first = v1::ImageBuildRequest {
             request: Some(Request::Options(self.options)),
         };
@@ -104,7 +105,10 @@ impl BuildJob {
         };
         // A local read error is the cause of any error from the node, so report it first.
         upload.finish().await?;
-        result
+        let image = result?;
+        tags.iter()
+            .for_each(|tag| crate::journal::record("image", tag, v1::StackAction::Create, &image.id));
+        Ok(image)
     }
 }
 

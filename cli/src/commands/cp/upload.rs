@@ -13,6 +13,7 @@ use crate::{
         resolve::ContainerTarget,
     },
     failure::hinted,
+    journal,
     output::note,
     response::rpc_error,
     terminal::stderr_is_terminal,
@@ -24,6 +25,7 @@ use shoal_api::{
     limits::STREAM_CHUNKS,
     v1::{self, ErrorCode, container_path_write_request::Request},
 };
+use shoal_core::review::FindingCode;
 use std::{
     fs,
     io::{self, Write},
@@ -65,11 +67,33 @@ pub(super) async fn run(container: &ContainerTarget, (from, to): (&str, &str), a
         };
         (directory, Source::Files { path, name, owners })
     };
-    let bytes = send(container, directory, source).await?;
+    let written = match &source {
+        Source::Files { name, .. } if name != "." => format!("{}/{name}", directory.trim_end_matches('/')),
+        Source::Files { .. } | Source::Archive | Source::Entries(_) => directory.clone(),
+    };
+    let (bytes, response) = send(container, directory, source).await?;
+    container.record(&format!("files at {written}"));
+    if response.kept.is_some_and(|kept| !is_kept(&kept, &written)) {
+        let message = format!(
+            "{written} is in no volume, so it is gone when this replica restarts; put it into the image, a config or a volume"
+        );
+        journal::show(FindingCode::FilesTemporary.about(written, message).into());
+    }
     if !args.quiet && stderr_is_terminal() {
         note(&format!("Copied {} to {to}", human_size(bytes)));
     }
     Ok(())
+}
+
+/// Returns whether the innermost mount that contains the path outlasts the container.
+fn is_kept(kept: &v1::KeptPaths, path: &str) -> bool {
+    let outer = kept
+        .mounts
+        .iter()
+        .filter(|(target, _)| Path::new(path).starts_with(target));
+    outer
+        .max_by_key(|(target, _)| target.len())
+        .is_some_and(|(_, is_kept)| *is_kept)
 }
 
 /// Replaces single files and directories, and gives them to the container's user.
@@ -168,7 +192,11 @@ fn resolve_source(from: &str, follow_link: bool) -> Result<(PathBuf, CopySource)
     ))
 }
 
-async fn send(container: &ContainerTarget, path: String, source: Source) -> Result<u64> {
+async fn send(
+    container: &ContainerTarget,
+    path: String,
+    source: Source,
+) -> Result<(u64, v1::ContainerPathWriteResponse)> {
     let (sender, receiver) = mpsc::channel(STREAM_CHUNKS);
     let message = |request| v1::ContainerPathWriteRequest {
         request: Some(request),
@@ -201,8 +229,7 @@ async fn send(container: &ContainerTarget, path: String, source: Source) -> Resu
     }
     // A local read error is more informative than the node's error about a truncated archive.
     let bytes = reading.await.context("cannot read the files")??;
-    response.map_err(rpc_error)?;
-    Ok(bytes)
+    Ok((bytes, response.map_err(rpc_error)?.into_inner()))
 }
 
 impl Source {

@@ -55,7 +55,7 @@ pub(crate) async fn run(client: &Client, args: ImportArgs) -> Result<()> {
     };
     let (upload, stream) = Upload::start(&args.file, Some(first), message).await?;
     let result = match connection.local().image_import(stream).await {
-        Ok(result) => progress::show(result.into_inner(), false).await,
+        Ok(result) => progress::receive(result.into_inner(), false).await,
         Err(status) => Err(rpc_error(status)),
     };
     upload.finish().await?;

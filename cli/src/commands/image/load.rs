@@ -28,7 +28,7 @@ pub(crate) async fn run(client: &Client, args: LoadArgs) -> Result<()> {
     let message = |data: Vec<u8>| v1::ImageLoadRequest { data };
     let (upload, stream) = Upload::start(&args.input, None, message).await?;
     let result = match connection.local().image_load(stream).await {
-        Ok(result) => progress::show(result.into_inner(), args.quiet).await,
+        Ok(result) => progress::receive(result.into_inner(), args.quiet).await,
         Err(status) => Err(rpc_error(status)),
     };
     // Report a local read error first: it explains why the archive ended early.

@@ -5,7 +5,9 @@
 
 use crate::{output::note_line, progress::Screen, response::rpc_error, terminal, units::human_size};
 use anyhow::Result;
-use shoal_api::v1::{ImageDone, ImageProgress, LayerProgress, LayerStep, image_progress::Progress};
+use shoal_api::v1::{
+    ImageDone, ImageProgress, LayerProgress, LayerStep, StackAction, image_progress::Progress,
+};
 use std::{
     io::Write,
     time::{Duration, Instant},
@@ -14,6 +16,20 @@ use tokio_stream::StreamExt;
 
 /// Minimum interval between redraws.
 const FRAME_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Like `show`, for a call that adds the images to the node.
+pub(super) async fn receive(stream: tonic::Streaming<ImageProgress>, quiet: bool) -> Result<Vec<ImageDone>> {
+    let images = show(stream, quiet).await?;
+    for image in &images {
+        let name = if image.reference.is_empty() {
+            &image.id
+        } else {
+            &image.reference
+        };
+        crate::journal::record("image", name, StackAction::Create, &image.id);
+    }
+    Ok(images)
+}
 
 /// Displays progress until the stream ends, and returns the images.
 pub(super) async fn show(mut stream: tonic::Streaming<ImageProgress>, quiet: bool) -> Result<Vec<ImageDone>> {

@@ -57,6 +57,9 @@ pub(crate) async fn prune(connection: &Connection, all: bool, filter: &FilterArg
     };
     let response = connection.local().image_prune(request).await;
     let pruned = response.map_err(rpc_error)?.into_inner();
+    for Removal::Untagged(name) | Removal::Deleted(name) in pruned.removed.iter().flat_map(|it| &it.removal) {
+        crate::journal::record("image", name, v1::StackAction::Remove, "");
+    }
     Ok((format_removals(&pruned.removed), pruned.reclaimed_bytes))
 }
 

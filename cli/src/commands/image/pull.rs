@@ -38,7 +38,7 @@ pub(crate) async fn run(client: &Client, args: PullArgs) -> Result<()> {
         };
         let stream = connection.local().image_pull(request).await.map_err(rpc_error)?;
         let mut text = String::new();
-        for image in progress::show(stream.into_inner(), args.quiet).await? {
+        for image in progress::receive(stream.into_inner(), args.quiet).await? {
             if !args.quiet {
                 text.push_str(&format!("Digest: {}\n", image.digest));
             }
@@ -85,6 +85,6 @@ async fn fetch(connection: &Connection, image: &str, login: Option<v1::RegistryL
         platform: String::new(),
     };
     let stream = connection.local().image_pull(request).await.map_err(rpc_error)?;
-    progress::show(stream.into_inner(), false).await?;
+    progress::receive(stream.into_inner(), false).await?;
     Ok(())
 }

@@ -36,6 +36,11 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
             continue;
         };
         let removed = removed.into_inner();
+        removed
+            .untagged
+            .iter()
+            .chain(&removed.deleted)
+            .for_each(|name| crate::journal::record("image", name, v1::StackAction::Remove, ""));
         let untagged = removed
             .untagged
             .iter()

@@ -26,6 +26,11 @@ pub(crate) async fn run(client: &Client, args: TagArgs) -> Result<()> {
         source: args.source,
         target: args.target,
     };
-    connection.local().image_tag(request).await.map_err(rpc_error)?;
+    connection
+        .local()
+        .image_tag(request.clone())
+        .await
+        .map_err(rpc_error)?;
+    crate::journal::record("image", &request.target, v1::StackAction::Create, "");
     Ok(())
 }

@@ -44,6 +44,8 @@ pub(crate) struct LogView<'a> {
     pub(crate) hidden_tasks: BTreeSet<String>,
     /// Whether the logs of the tasks that the cluster has forgotten are read too.
     pub(crate) has_earlier_tasks: bool,
+    /// Whether those of the stack's removed services are.
+    pub(crate) has_removed_services: bool,
     pub(crate) prefix: PrefixOptions,
 }
 
@@ -74,8 +76,9 @@ pub(crate) async fn run(client: &Client, StackLogsArgs { options, stack }: Stack
         }
     };
     // The argument may be an ID.
-    let services = list_services(&connection, stack.clone()).await?;
-    let stack = services.first().map_or(stack, |summary| summary.stack.clone());
+    let services = list_services(&connection, stack.clone()).await;
+    let first = services.iter().flatten().next();
+    let stack = first.map_or(stack, |summary| summary.stack.clone());
     let prefix = PrefixOptions {
         no_task_ids: true,
         ..PrefixOptions::default()
@@ -84,13 +87,20 @@ pub(crate) async fn run(client: &Client, StackLogsArgs { options, stack }: Stack
         is_shown: &|_| true,
         hidden_tasks: BTreeSet::new(),
         has_earlier_tasks: true,
+        has_removed_services: true,
         prefix,
     };
     let logs = StackLogs::new(&connection, &stack, options, view);
     if logs.options.follow {
-        logs.follow(false).await
+        logs.follow(false).await?;
     } else {
-        logs.print().await
+        logs.print().await?;
+    }
+    // A stack that was removed may still have logs.
+    if logs.cursors.borrow().is_empty() {
+        services.map(drop)
+    } else {
+        Ok(())
     }
 }
 
@@ -127,8 +137,18 @@ impl<'a> StackLogs<'a> {
     pub(crate) async fn print(&self) -> Result<()> {
         let mut all = Vec::new();
         let mut bytes = 0;
-        for service in self.services().await? {
-            let mut request = self.request(&service);
+        let removed = self.view.has_removed_services.then(|| {
+            let request = self.options.request(Of::RemovedFromStack(self.stack.to_owned()));
+            (Rc::from(""), request)
+        });
+        let present = self
+            .services()
+            .await?
+            .into_iter()
+            .map(|service| (Rc::clone(&service), self.request(&service)));
+        // The logs of removed services do not grow, so they are read once.
+        let is_first = self.cursors.borrow().is_empty();
+        for (service, mut request) in present.chain(removed.into_iter().take(is_first.into())) {
             request.options.get_or_insert_default().follow = false;
             let mut stream = match self.connection.logs().stream(request).await {
                 Err(status) if status.code() == tonic::Code::NotFound => continue,
@@ -139,6 +159,9 @@ impl<'a> StackLogs<'a> {
                     self.printer.borrow_mut().print(message.response)?;
                     continue;
                 };
+                if !(self.view.is_shown)(&batch.service_name) && service.is_empty() {
+                    continue;
+                }
                 let lines = Vec::from_iter(batch.lines.drain(..));
                 bytes += lines
                     .iter()

@@ -17,6 +17,8 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    force: crate::journal::Force,
     /// Availability of the node; drain moves its tasks to other nodes
     #[arg(long)]
     availability: Option<AvailabilityArg>,
@@ -38,6 +40,7 @@ pub(crate) struct UpdateArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
+    args.force.apply();
     let connection = client.connect().await?;
     if args.move_volumes {
         move_volumes(client, &connection, &args).await?;

@@ -16,6 +16,8 @@ use std::marker::PhantomData;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct UpdateArgs<N: PayloadType> {
+    #[command(flatten)]
+    force: crate::journal::Force,
     /// Add or update a label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     label_add: Vec<Pair>,
@@ -35,6 +37,7 @@ pub(crate) struct UpdateArgs<N: PayloadType> {
 }
 
 pub(super) async fn run<N: PayloadType>(client: &Client, args: UpdateArgs<N>) -> Result<()> {
+    args.force.apply();
     let source = Source::from_args(args.file.as_ref(), args.env.as_ref());
     let content = source.map(|source| source.read(N::KIND, &|name| std::env::var_os(name)));
     let content = content.transpose()?;

@@ -51,10 +51,10 @@ pub(crate) async fn run(client: &Client, args: LogsArgs) -> Result<()> {
             let task = v1::GetTaskRequest {
                 reference: args.reference.clone(),
             };
-            // If it is neither, report the missing service, which is the more likely intent.
+            // If it is neither, the nodes may have the logs of a removed service.
             match connection.control().get_task(task).await {
                 Ok(_) => Of::Task(args.reference),
-                Err(_) => return Err(crate::response::rpc_error(status)),
+                Err(_) => Of::Service(args.reference),
             }
         }
         Err(status) => return Err(crate::response::rpc_error(status)),

@@ -87,17 +87,28 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         warnings = args.lists.unmatched(&current.spec);
         let spec = apply_flags(args.clone(), current.spec, &local_env).map_err(usage)?;
         crate::commands::support::check(&connection, &[&spec]).await?;
-        if args.with_registry_auth {
-            registry_login::send_to_cluster(&connection, [(spec.name.clone(), &spec)]).await?;
-        }
         let request = v1::UpdateServiceRequest {
             reference: id.clone(),
             version: current.meta.version.0,
             force: args.force,
             request_id: request_id(),
             no_resolve_image: args.no_resolve_image,
-            ..v1::UpdateServiceRequest::replacing(spec)
+            ..v1::UpdateServiceRequest::replacing(spec.clone())
         };
+        if args.with_registry_auth {
+            // The login is stored only once the gate has passed, so this review must do without it.
+            let plan = v1::UpdateServiceRequest {
+                plan: true,
+                no_resolve_image: true,
+                ..request.clone()
+            };
+            if crate::commands::support::has_safe_changes(&connection).await?
+                && let Err(status) = connection.control().update_service(plan).await
+            {
+                return Ok(Err(status));
+            }
+            registry_login::send_to_cluster(&connection, [(spec.name.clone(), &spec)]).await?;
+        }
         Ok(connection.control().update_service(request).await)
     }))
     .await?;

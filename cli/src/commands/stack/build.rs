@@ -42,6 +42,14 @@ pub(super) enum BuildPolicy {
     Never,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BuildSettings {
+    pub(super) policy: BuildPolicy,
+    pub(super) memory: BuildMemory,
+    /// Whether the images get their names at once. Otherwise only their digests lead to them.
+    pub(super) sets_tags: bool,
+}
+
 /// The memory limit of a build's steps.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BuildMemory {
@@ -78,7 +86,7 @@ pub(super) async fn build_confined(
         stack: stack.name.clone(),
         ..memory.options()
     };
-    for (name, built) in run_builds(connection, builds, stack, options).await? {
+    for (name, built) in run_builds(connection, builds, stack, options, true).await? {
         replace_image(stack, &name, &built.pinned());
     }
     Ok(())
@@ -101,6 +109,7 @@ async fn run_builds(
     builds: BTreeMap<String, Build>,
     stack: &StackSpec,
     options: v1::ImageBuildOptions,
+    sets_tags: bool,
 ) -> Result<BTreeMap<String, BuiltImage>> {
     check_names(&builds)?;
     let builders = BTreeMap::from_iter(
@@ -149,6 +158,10 @@ async fn run_builds(
         }
         let reference = build.image.clone();
         note_line(&format!("Building {reference} for service {service}"));
+        if !sets_tags {
+            build.image.clear();
+            build.tags.clear();
+        }
         let result = build_job(build, options)?.execute(connection, false).await;
         let digest = result
             .with_context(|| format!("the image of service {service} was not built"))?
@@ -247,9 +260,12 @@ pub(super) async fn build_images(
     connection: &Connection,
     builds: BTreeMap<String, Build>,
     stack: &StackSpec,
-    policy: BuildPolicy,
+    BuildSettings {
+        policy,
+        memory,
+        sets_tags,
+    }: BuildSettings,
     never_pulled: &BTreeSet<String>,
-    memory: BuildMemory,
     omissions: &mut Omissions,
 ) -> Result<BTreeMap<String, String>> {
     if builds.is_empty() || policy == BuildPolicy::Never {
@@ -277,7 +293,7 @@ pub(super) async fn build_images(
         }
         needed.insert(service, build);
     }
-    let built = run_builds(connection, needed, stack, memory.options()).await?;
+    let built = run_builds(connection, needed, stack, memory.options(), sets_tags).await?;
     Ok(built
         .into_iter()
         .map(|(name, image)| (name, image.digest))
@@ -434,7 +450,11 @@ async fn is_pulled(connection: &Connection, image: &str) -> Result<bool> {
 
 fn build_job(build: Build, defaults: v1::ImageBuildOptions) -> Result<BuildJob> {
     let mut options = v1::ImageBuildOptions {
-        references: [build.image].into_iter().chain(build.tags).collect(),
+        references: [build.image]
+            .into_iter()
+            .chain(build.tags)
+            .filter(|name| !name.is_empty())
+            .collect(),
         arguments: build.arguments,
         target: build.target,
         labels: build.labels,

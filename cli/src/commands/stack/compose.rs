@@ -136,10 +136,15 @@ impl ComposeCommandArgs {
                 services,
                 ..Default::default()
             }),
-            ServiceVerb::Stop => ComposeCommand::Stop(lifecycle::StopArgs { timeout, services }),
+            ServiceVerb::Stop => ComposeCommand::Stop(lifecycle::StopArgs {
+                force: Default::default(),
+                timeout,
+                services,
+            }),
             ServiceVerb::Restart => ComposeCommand::Restart(lifecycle::RestartArgs {
                 timeout,
                 no_deps: true,
+                force: Default::default(),
                 services,
             }),
         })

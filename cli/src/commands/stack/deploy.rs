@@ -3,15 +3,17 @@
 //! The manager computes the changes; `--plan` prints them without applying them. Existing networks are never
 //! modified.
 
+mod preparation;
+
+pub(super) use preparation::{Prepared, prepare};
+
 use super::{
     Client,
-    build::{
-        BuildMemory, BuildPolicy, build_confined, build_images, is_shadowed, keep_confined_builds,
-        pin_to_node, replace_image,
-    },
+    build::BuildMemory,
+    compose::lifecycle,
     conventions,
     destination::services_of,
-    project::{self, Policy, Seeds},
+    project::Seeds,
     review::{OnLoss, Review},
 };
 use crate::commands::volume::mirror;
@@ -28,12 +30,14 @@ use crate::{
     progress::{FollowOptions, Omissions},
     registry_login,
     response::rpc_error,
-    spec::set_default_update,
 };
 use anyhow::{Context, Result};
 use shoal_api::v1::{self, StackAction};
 use shoal_compose::Loaded;
-use shoal_core::model::{ServiceSpec, StackSpec};
+use shoal_core::{
+    model::{Service, ServiceSpec, StackSpec},
+    review::{Finding, FindingCode},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -41,6 +45,8 @@ use std::{
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DeployArgs {
+    #[command(flatten)]
+    pub(super) force: crate::journal::Force,
     #[command(flatten)]
     pub(super) compose: ComposeArgs,
     /// Remove services that are not in the Compose file any more
@@ -87,6 +93,9 @@ pub(crate) struct DeployArgs {
     pub(super) omissions: Omissions,
     #[arg(skip)]
     pub(super) project: ProjectDeploy,
+    /// Whether this is the cluster of `dev up`.
+    #[arg(skip)]
+    pub(super) is_dev: bool,
 }
 
 /// The settings that only a project's commands give to a deploy.
@@ -94,6 +103,8 @@ pub(crate) struct DeployArgs {
 pub(super) struct ProjectDeploy {
     /// The services that stay as they are.
     pub(super) skipped: BTreeSet<String>,
+    /// Whether the user has named the services to deploy.
+    pub(super) has_selection: bool,
     pub(super) ignores_dependencies: bool,
     pub(super) starts_ended: bool,
     pub(super) stop_grace: Option<Duration>,
@@ -101,12 +112,22 @@ pub(super) struct ProjectDeploy {
     pub(super) images: BTreeMap<String, String>,
     /// Whether the caller waits for the services and needs standard output for itself.
     pub(super) is_followed: bool,
+    /// Whether the stack's name follows from the project, so that it may belong to another one.
+    pub(super) has_derived_name: bool,
+    /// The findings that the caller has made.
+    pub(super) findings: Vec<Finding>,
+    /// The services to start as they are deployed, and the numbers of replicas to give them.
+    pub(super) started: Vec<Service>,
+    pub(super) scales: Vec<v1::Scale>,
+    /// Whether the spec is for a one-off run, which must leave the files of the stack's volumes as they are.
+    pub(super) is_run: bool,
 }
 
 impl DeployArgs {
     /// Returns the arguments of a deploy without flags.
     pub(super) fn new(compose: ComposeArgs) -> Self {
         Self {
+            force: crate::journal::Force::default(),
             compose,
             prune: false,
             build: false,
@@ -127,6 +148,7 @@ impl DeployArgs {
             default_backups: false,
             omissions: Omissions::default(),
             project: ProjectDeploy::default(),
+            is_dev: false,
         }
     }
 }
@@ -182,7 +204,8 @@ pub(super) async fn load(
     Ok((connection, loaded, spec))
 }
 
-pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
+pub(crate) async fn run(client: &Client, mut args: DeployArgs) -> Result<()> {
+    args.force.apply();
     let name = StackName {
         explicit: args.stack.as_deref(),
         fallback: None,
@@ -192,48 +215,79 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
     conventions::set_restart_default(&mut spec, &loaded, &deployed, false);
     conventions::carry_over_kept_files(&mut spec, &deployed);
     conventions::recreate(&mut spec, &deployed, |_| args.force_recreate);
+    args.is_dev = connection.is_dev().await?;
+    args.on_loss = OnLoss::on_cluster(args.is_dev);
     apply(connection, args, loaded, spec).await
 }
 
 pub(super) async fn apply(
     connection: Connection,
-    args: DeployArgs,
+    mut args: DeployArgs,
     mut loaded: Loaded,
     mut spec: StackSpec,
 ) -> Result<()> {
+    let stack = spec.name.clone();
+    let prune = args.prune || removes_orphans(&connection, &loaded, &stack).await?;
+    leave_out_inactive(&connection, &mut args, &loaded, &stack, prune).await?;
     let Prepared {
         binds,
         seeds,
         built,
         mut review,
+        deferred,
     } = prepare(&connection, &args, &mut loaded, &mut spec).await?;
-    let stack = spec.name.clone();
     crate::commands::support::check(&connection, &Vec::from_iter(spec.services.values())).await?;
-    // `--plan` must change nothing, including the credentials stored in the cluster.
-    if args.with_registry_auth && !args.plan {
-        let services = spec
-            .services
-            .iter()
-            .map(|(name, service)| (format!("{stack}_{name}"), service));
-        registry_login::send_to_cluster(&connection, services).await?;
-    }
     let has_routes = spec
         .services
         .values()
         .any(|service| !service.routing.routes.is_empty());
-    let prune = args.prune || removes_orphans(&connection, &loaded, &spec.name).await?;
+    let services = spec
+        .services
+        .keys()
+        .chain(&loaded.inactive_services)
+        .cloned()
+        .collect();
     let mut request = v1::DeployStackRequest {
         prune,
         built_images: built,
         commit: super::commit::of_project(&loaded.project_dir),
-        ..request(&args, &loaded, spec)
+        project: (!loaded.project_dir.is_empty()).then(|| v1::ProjectClaim {
+            origin: Some(super::commit::origin(&loaded.project_dir, services, args.is_dev)),
+            is_named: !args.project.has_derived_name,
+        }),
+        logins: if args.with_registry_auth {
+            registry_login::for_services(spec.services.values())?
+        } else {
+            Vec::new()
+        },
+        ..request(&args, &loaded, spec.clone())
     };
-    if review.needs_plan() {
-        review.add_plan(connection.control().deploy_stack(request.clone()).await)?;
+    if review.needs_plan() && !args.plan {
+        review.add_plan(
+            connection.control().deploy_stack(request.clone()).await,
+            args.with_registry_auth,
+        )?;
     }
     if !args.plan {
+        request.gate = Some(review.gate()?);
+        deferred.finish(&connection, &mut spec).await?;
+        if args.with_registry_auth {
+            let services = spec
+                .services
+                .iter()
+                .map(|(name, service)| (format!("{stack}_{name}"), service));
+            registry_login::send_to_cluster(&connection, services).await?;
+        }
+        lifecycle::start_as_deployed(&connection, &args.project.started, &args.project.scales).await?;
         // The id expires, so it is created after the question.
-        (request.gate, request.plan, request.request_id) = (Some(review.gate()?), false, request_id());
+        request = v1::DeployStackRequest {
+            spec: Some(spec.into()),
+            plan: false,
+            project_paths: Vec::new(),
+            logins: Vec::new(),
+            request_id: request_id(),
+            ..request
+        };
     }
     let mut response = connection
         .control()
@@ -262,10 +316,10 @@ pub(super) async fn apply(
 
 /// Returns the request of a dry run.
 fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeployStackRequest {
-    let project_paths = if args.plan && !args.host_paths {
-        loaded.project_binds.iter().cloned().collect()
-    } else {
+    let project_paths = if args.host_paths {
         Vec::new()
+    } else {
+        loaded.project_binds.iter().cloned().collect()
     };
     v1::DeployStackRequest {
         default_backups: args.default_backups,
@@ -288,6 +342,40 @@ fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeploySta
     }
 }
 
+/// Leaves the services of inactive profiles as they are, unless the deploy prunes them, and names those that are deployed.
+async fn leave_out_inactive(
+    connection: &Connection,
+    args: &mut DeployArgs,
+    loaded: &Loaded,
+    stack: &str,
+    prune: bool,
+) -> Result<()> {
+    if loaded.inactive_services.is_empty() {
+        return Ok(());
+    }
+    let deployed = conventions::by_short_name(services_of(connection, stack).await?);
+    for name in &loaded.inactive_services {
+        if !prune || !deployed.contains_key(name) {
+            args.project.skipped.insert(name.clone());
+        }
+        let profile = loaded.profiles.get(name).and_then(|profiles| profiles.first());
+        if let Some(profile) = profile
+            && deployed.contains_key(name)
+            && args.project.skipped.contains(name)
+            && !args.is_dev
+            && !args.project.has_selection
+        {
+            let message = format!(
+                "service {stack}_{name} stays on its earlier release, because its profile is not active; add --profile {profile}"
+            );
+            args.project
+                .findings
+                .push(FindingCode::ServiceLeftOut.about(format!("{stack}_{name}"), message));
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether `COMPOSE_REMOVE_ORPHANS` prunes the stack. A service of an inactive profile is no orphan.
 async fn removes_orphans(connection: &Connection, loaded: &Loaded, stack: &str) -> Result<bool> {
     if !loaded.remove_orphans || loaded.inactive_services.is_empty() {
@@ -306,123 +394,6 @@ async fn removes_orphans(connection: &Connection, loaded: &Loaded, stack: &str) 
         ));
     }
     Ok(inactive.is_none())
-}
-
-/// The results of a deploy's work before its request.
-pub(super) struct Prepared {
-    /// The report of the bind mounts.
-    binds: String,
-    /// The seeds of the running stack.
-    seeds: Seeds,
-    /// The digests of the built images, by name.
-    pub(super) built: BTreeMap<String, String>,
-    review: Review,
-}
-
-/// Builds the images, uploads the project's files and completes the spec. Warns of everything that the deploy leaves out.
-pub(super) async fn prepare(
-    connection: &Connection,
-    args: &DeployArgs,
-    loaded: &mut Loaded,
-    spec: &mut StackSpec,
-) -> Result<Prepared> {
-    let mut omissions = args.omissions.clone();
-    let is_remote = review_target(connection, args, (loaded, spec), &mut omissions).await?;
-    let policy = match (args.build, args.no_build) {
-        (true, _) => BuildPolicy::All,
-        (_, true) => BuildPolicy::Never,
-        _ => BuildPolicy::Auto,
-    };
-    // Build even with `--plan`: whether a service changes depends on its image.
-    let mut builds = std::mem::take(&mut loaded.builds);
-    if args.build && connection.is_confined().await {
-        build_confined(connection, std::mem::take(&mut builds), spec, args.memory).await?;
-    }
-    let unnamed = builds.iter().filter(|it| it.1.always);
-    let mut unbuilt = BTreeMap::from_iter(unnamed.map(|(name, it)| (name.clone(), it.image.clone())));
-    let mut built = build_images(
-        connection,
-        builds,
-        spec,
-        policy,
-        &loaded.never_pulled,
-        args.memory,
-        &mut omissions,
-    )
-    .await?;
-    unbuilt.retain(|_, image| !built.contains_key(image));
-    for (image, digest) in &built {
-        // Otherwise a later deploy would give the service an older image of the same name.
-        if args.resolve_image != "always"
-            || loaded.never_pulled.contains(image)
-            || is_shadowed(connection, image, digest).await
-        {
-            replace_image(spec, image, &format!("{image}@{digest}"));
-        }
-    }
-    for (image, digest) in &args.project.images {
-        built.entry(image.clone()).or_insert_with(|| digest.clone());
-    }
-    keep_confined_builds(connection, spec, unbuilt).await?;
-    pin_to_node(connection, spec, &loaded.never_pulled).await?;
-    let binds = project::BindOptions {
-        dir: &loaded.project_dir,
-        relative: &loaded.project_binds,
-        writable: &loaded.writable_binds,
-        policy: match (args.host_paths, args.ship_files) {
-            (true, _) => Policy::Host,
-            (_, true) => Policy::Ship,
-            _ => Policy::Auto,
-        },
-        is_remote,
-        plan: args.plan,
-    };
-    let mut review = Review::new(args.compose.strict, args.on_loss);
-    let (binds, seeds) = project::prepare(connection, spec, binds, &mut omissions, &mut review).await?;
-    // Only the final mounts show whether a service has writable data.
-    let services = spec.services.iter_mut();
-    services
-        .filter(|(name, _)| !loaded.with_update_config.contains(*name))
-        .for_each(|(_, service)| set_default_update(service));
-    review.add_omissions(omissions);
-    Ok(Prepared {
-        binds,
-        seeds,
-        built,
-        review,
-    })
-}
-
-/// Reports the parts of the project that do not suit this cluster. Returns whether the cluster is remote, if that matters.
-async fn review_target(
-    connection: &Connection,
-    args: &DeployArgs,
-    (loaded, spec): (&Loaded, &StackSpec),
-    omissions: &mut Omissions,
-) -> Result<bool> {
-    let mut unsent = project::local_absolute_binds(spec, &loaded.project_dir, &loaded.project_binds);
-    if args.host_paths {
-        unsent.clear();
-    }
-    let matters =
-        loaded.implicit_override.is_some() || !loaded.project_binds.is_empty() || !unsent.is_empty();
-    let is_remote = matters && project::is_remote(connection, &loaded.project_dir).await;
-    if !is_remote {
-        return Ok(false);
-    }
-    if let Some(file) = &loaded.implicit_override {
-        omissions.push(format!(
-            "{file} is applied to a remote cluster, although such files are usually for development; name the files with -c \
-             or COMPOSE_FILE to leave it out or to confirm it"
-        ));
-    }
-    for path in &unsent {
-        omissions.push(format!(
-            "{path} is a path on the nodes, so this machine's files there are not deployed; write it as a relative path to send \
-             them, or confirm it with --host-paths"
-        ));
-    }
-    Ok(true)
 }
 
 /// Prints the changes of a deploy and, unless it is a plan, waits for its services. `earlier` has the seeds from before.

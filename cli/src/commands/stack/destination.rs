@@ -6,11 +6,9 @@ use crate::{
     connect::Connection,
     failure::hinted,
     output::note_line,
-    response::rpc_error,
     view::service::Summary,
 };
 use anyhow::{Context, Result};
-use shoal_api::v1;
 use shoal_core::model::Service;
 
 /// Tells apart local projects whose folders have the same name.
@@ -94,7 +92,7 @@ impl Destination {
         }
         let connection = Connection::open(&cluster.host.resolve()?).await?;
         let destination = Self {
-            is_dev: cluster.host.context.is_none() && is_dev(&connection).await?,
+            is_dev: cluster.host.context.is_none() && connection.is_dev().await?,
             client: Client::over(connection.clone()),
             stack,
             project,
@@ -111,6 +109,11 @@ impl Destination {
         self.project
             .as_mut()
             .context("there is no compose file in this directory or its parents; name one with -f")
+    }
+
+    /// Returns whether the stack's name may belong to another project. On a laptop, `-p` chooses the stack of another folder.
+    pub(super) fn has_derived_name(&self) -> bool {
+        !self.is_dev || self.compose.name.is_none()
     }
 
     /// Returns a copy for work on the deployed stack alone.
@@ -189,12 +192,4 @@ pub(crate) async fn services_of(connection: &Connection, stack: &str) -> Result<
         .into_iter()
         .filter(|it| it.stack == stack)
         .collect())
-}
-
-async fn is_dev(connection: &Connection) -> Result<bool> {
-    if connection.is_remote() {
-        return Ok(false);
-    }
-    let status = connection.bootstrap().status(v1::StatusRequest {}).await;
-    Ok(status.map_err(rpc_error)?.get_ref().runs_development_cluster())
 }

@@ -1,25 +1,24 @@
 //! `shoal down` and `shoal compose down`: remove a project's stack or some of its services, and wait for the containers.
 
+pub(super) mod removal;
+
 use super::{
     Client,
-    compose::lifecycle,
     destination::{Destination, Opening, ProjectArgs},
     up::Conventions,
 };
 use crate::{
-    commands::node::list_nodes,
     failure::{Exit, Failures},
+    journal,
     output::note_line,
     response::rpc_error,
     terminal::{confirm_or_require_force, stdin_is_terminal},
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
+use removal::{Removal, Volumes};
 use shoal_api::v1;
 use shoal_compose::Loaded;
-use shoal_core::model::{
-    MountSource, NodeState, Service, ServiceSpec, VolumeSlot, container_id, is_anonymous_volume_of,
-    kept_files,
-};
+use shoal_core::model::{MountSource, Service, ServiceSpec};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -44,7 +43,7 @@ pub(crate) struct DownOptions {
     /// Seconds that a container gets to stop (default: its `stop_grace_period`)
     #[arg(short, long, value_name = "SECONDS")]
     timeout: Option<u64>,
-    /// Do not ask before removing volumes from servers, or another folder's stack
+    /// Do not ask before a loss, before removing volumes from servers, or before removing another project's stack
     #[arg(long)]
     force: bool,
     /// Services to remove (default: all)
@@ -66,10 +65,11 @@ pub(crate) async fn run(client: &Client, args: DownArgs) -> Result<()> {
 }
 
 pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &DownOptions) -> Result<()> {
+    journal::apply_force(options.force);
     let opening = Opening {
         starts_cluster: false,
         is_announced: true,
-        force: options.force,
+        force: journal::accepts_losses(),
     };
     let mut destination = Destination::find(client, project, opening).await?;
     ensure!(
@@ -85,23 +85,20 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
     let loaded = needs_files.then(load).transpose()?.unwrap_or_default();
     let (removed, kept) = choose(&mut destination, options).await?;
     let volumes = if options.volumes {
-        confirmed_volumes(
-            &mut destination,
-            declared_volumes(&loaded, options),
-            &kept,
-            options.force,
-        )
-        .await?
+        Some(confirmed_volumes(&mut destination, declared_volumes(&loaded, options), &kept).await?)
     } else {
-        BTreeSet::new()
+        None
     };
-    if options.timeout.is_some() || !kept.is_empty() {
-        lifecycle::stop_in_order(&destination, &removed, options.timeout).await?;
-    }
-    if kept.is_empty() {
-        remove_stack(&destination).await?;
-    } else {
-        lifecycle::remove(&destination, &removed).await?;
+    let removal = Removal {
+        services: removed.clone(),
+        keeps_stack: !kept.is_empty(),
+        timeout: options.timeout,
+        volumes,
+        project: claim(&mut destination),
+    };
+    let mut failures = Failures::default();
+    let remainder = removal.start(&destination).await?;
+    if !kept.is_empty() {
         let names = Vec::from_iter(
             kept.iter()
                 .map(|service| destination.short_name(&service.spec.name)),
@@ -109,9 +106,8 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
         .join(", ");
         note_line(&format!("Keeping {names}; `shoal down` removes the whole stack"));
     }
-    let mut failures = Failures::default();
+    failures.record(remainder.delete(&destination).await);
     if options.volumes {
-        failures.record(remove_volumes(&destination, &volumes, &removed).await);
         // Backups, bound folders and other stacks may still need the password.
         for name in &loaded.generated_secrets {
             note_line(&format!(
@@ -125,51 +121,16 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
     failures.finish()
 }
 
-/// Removes these volumes and the anonymous ones of these services, from all nodes.
-pub(super) async fn remove_volumes(
-    destination: &Destination,
-    names: &BTreeSet<String>,
-    services: &[Service],
-) -> Result<()> {
-    // The anonymous volumes of any other service go to the trash with it.
-    let outlasted = || {
-        services
-            .iter()
-            .filter(|service| service.spec.task.container.keeps_files())
-    };
-    let is_doomed = |name: &String| {
-        names.contains(name)
-            || kept_files::service_of_volume(name)
-                .is_some_and(|id| outlasted().any(|service| service.id == id))
-            || outlasted().any(|service| is_anonymous_volume_of(&container_id(&service.id), name))
-            || VolumeSlot::of_volume(name)
-                .is_some_and(|slot| outlasted().any(|service| service.spec.name == slot.service))
-    };
-    let mut failures = Failures::default();
-    for node in list_nodes(&destination.connection).await? {
-        let id = node.node.id.as_str();
-        let removal = async {
-            let list = destination
-                .connection
-                .clone()
-                .for_node(id)?
-                .local()
-                .volume_list(v1::VolumeListRequest {})
-                .await;
-            for volume in list
-                .map_err(rpc_error)?
-                .into_inner()
-                .volumes
-                .iter()
-                .filter(|volume| is_doomed(&volume.name))
-            {
-                crate::commands::volume::remove_on(&destination.client, id, &volume.name).await?;
-            }
-            anyhow::Ok(())
-        };
-        failures.record(removal.await.with_context(|| format!("node {}", node.hostname())));
-    }
-    failures.finish()
+/// Describes the project, if its files are at hand.
+fn claim(destination: &mut Destination) -> Option<v1::ProjectClaim> {
+    let is_named = !destination.has_derived_name();
+    let project = destination.project.as_mut()?;
+    let services = project.peek()?.all.into_iter().collect();
+    let origin = super::commit::origin(&project.files.options.project_dir, services, destination.is_dev);
+    Some(v1::ProjectClaim {
+        origin: Some(origin),
+        is_named,
+    })
 }
 
 /// Returns the services to remove, and those that stay.
@@ -228,8 +189,7 @@ async fn confirmed_volumes(
     destination: &mut Destination,
     mut volumes: BTreeSet<String>,
     kept: &[Service],
-    force: bool,
-) -> Result<BTreeSet<String>> {
+) -> Result<Volumes> {
     let is_dev = destination.is_dev;
     for name in kept.iter().flat_map(|service| volumes_of(&service.spec)) {
         volumes.remove(name);
@@ -245,7 +205,9 @@ async fn confirmed_volumes(
         !names.contains("{{"),
         "a volume's name is a template: omit --volumes, and use `shoal volume rm`"
     );
-    let lost = unrecoverable(destination, &volumes).await?;
+    let is_empty = volumes.is_empty();
+    let volumes = Volumes::find(destination, volumes).await?;
+    let lost = Vec::from_iter(volumes.unrecoverable.iter().cloned());
     let removed = match lost.as_slice() {
         [] => format!("the data in {names}"),
         lost => format!(
@@ -253,66 +215,13 @@ async fn confirmed_volumes(
             lost.join(", ")
         ),
     };
-    let is_unasked = force || (is_dev && (lost.is_empty() || !stdin_is_terminal())) || volumes.is_empty();
+    let is_unasked =
+        journal::accepts_losses() || (is_dev && (lost.is_empty() || !stdin_is_terminal())) || is_empty;
     if confirm_or_require_force(is_unasked, &removed)? {
         Ok(volumes)
     } else {
         Err(Exit(1).into())
     }
-}
-
-/// Returns those of the volumes whose deletion could not be undone.
-async fn unrecoverable(destination: &Destination, volumes: &BTreeSet<String>) -> Result<Vec<String>> {
-    let nodes = list_nodes(&destination.connection).await?;
-    let ready = nodes
-        .iter()
-        .filter(|summary| summary.node.status.state == NodeState::Ready);
-    let lists = ready.map(|summary| async {
-        let connection = destination
-            .connection
-            .clone()
-            .for_node(summary.node.id.as_str())
-            .ok()?;
-        // The removal reports a node that does not respond.
-        Some(
-            connection
-                .local()
-                .volume_list(v1::VolumeListRequest {})
-                .await
-                .ok()?
-                .into_inner()
-                .volumes,
-        )
-    });
-    let listed = futures::future::join_all(lists)
-        .await
-        .into_iter()
-        .flatten()
-        .flatten();
-    let lost = listed.filter(|volume| !volume.is_recoverable && volumes.contains(&volume.name));
-    Ok(Vec::from_iter(BTreeSet::from_iter(
-        lost.map(|volume| volume.name),
-    )))
-}
-
-pub(super) async fn remove_stack(destination: &Destination) -> Result<()> {
-    let request = v1::GetStackRequest {
-        reference: destination.stack.clone(),
-    };
-    let name = match destination.connection.control().get_stack(request).await {
-        Err(status) if status.code() == tonic::Code::NotFound => None,
-        result => result
-            .map_err(rpc_error)?
-            .into_inner()
-            .stack
-            .and_then(|stack| Some(stack.spec?.name)),
-    };
-    // The name could also be the start of another stack's ID.
-    match name.filter(|name| *name == destination.stack) {
-        Some(name) => super::rm::remove_and_wait(&destination.client, &name).await?,
-        None => note_line("The stack is not deployed."),
-    }
-    Ok(())
 }
 
 async fn remove_images(

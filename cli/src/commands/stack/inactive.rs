@@ -4,24 +4,28 @@ use super::{
     Client,
     build::BuildMemory,
     deploy::{self, DeployArgs},
+    review::OnLoss,
 };
 use crate::{
     compose_files::{ComposeArgs, Project, has_project},
     connect::Connection,
+    journal,
 };
 use anyhow::{Context, Result};
 use shoal_compose::Loaded;
-use shoal_core::model::{PayloadKind, StackSpec};
+use shoal_core::{
+    model::{Mount, MountSource, PayloadKind, StackSpec},
+    review::FindingCode,
+};
 
 /// Returns the project, reduced to the service and the objects that it uses, or `None` if no such service has a profile.
 pub(crate) async fn prepare(client: &Client, name: &str) -> Result<Option<StackSpec>> {
     if !has_project() {
         return Ok(None);
     }
-    let Project {
-        mut files, context, ..
-    } = Project::find(&ComposeArgs::default(), client.host.to.as_deref())?;
-    if !files.activate(&[name]) {
+    let mut project = Project::find(&ComposeArgs::default(), client.host.to.as_deref())?;
+    let context = project.context.clone();
+    if !project.files.activate(&[name]) {
         return Ok(None);
     }
     anyhow::ensure!(
@@ -32,12 +36,16 @@ pub(crate) async fn prepare(client: &Client, name: &str) -> Result<Option<StackS
         bytes: None,
         is_limited: context.is_some(),
     };
-    let args = DeployArgs {
+    let mut args = DeployArgs {
         build: true,
         memory,
         ..DeployArgs::new(ComposeArgs::default())
     };
-    let (connection, loaded, spec) = deploy::load(client, &args, &mut files).await?;
+    let (connection, loaded, spec) = deploy::load(client, &args, &mut project.files).await?;
+    args.is_dev = connection.is_dev().await?;
+    args.on_loss = OnLoss::on_cluster(args.is_dev);
+    args.project.is_run = !args.is_dev;
+    args.project.findings = project.overridden_variables(&loaded);
     reduce(&connection, &args, loaded, spec, name).await.map(Some)
 }
 
@@ -53,16 +61,26 @@ pub(super) async fn reduce(
     let image = spec.services.get(name).map(|it| &it.task.container.image);
     loaded.builds.retain(|_, it| Some(&it.image) == image);
     // The other services decide which of the shared folders are data.
-    for (image, digest) in deploy::prepare(connection, args, &mut loaded, &mut spec)
-        .await?
-        .built
-    {
+    let prepared = deploy::prepare(connection, args, &mut loaded, &mut spec).await?;
+    prepared.review.gate()?;
+    prepared.deferred.claims.hold(connection).await?;
+    for (image, digest) in prepared.built {
         if !image.contains('@') {
             super::build::replace_image(&mut spec, &image, &format!("{image}@{digest}"));
         }
     }
     let mut service = spec.services.remove(name).context("the service is not active")?;
     let container = &mut service.task.container;
+    let is_copy = |mount: &&Mount| {
+        mount.source.seed().is_some() && matches!(mount.source, MountSource::Volume { name: None, .. })
+    };
+    for mount in container.mounts.iter().filter(is_copy) {
+        let message = format!(
+            "the run gets a copy of your edited files at {}, so what it writes there ends with it",
+            mount.target
+        );
+        journal::show(FindingCode::FilesTemporary.about(&mount.target, message).into());
+    }
     for shared in [
         &mut container.network_service,
         &mut container.pid_service,

@@ -64,24 +64,50 @@ pub(super) struct BindOptions<'a> {
     pub(super) is_remote: bool,
     /// Whether this is a dry run that uploads and changes nothing.
     pub(super) plan: bool,
+    /// Whether the mounts are those of a one-off run on servers, whose edited folders must not replace the stack's.
+    pub(super) is_run: bool,
 }
 
-/// Uploads the project's files and rewrites the bind mounts of `stack`. Returns a report with one line per
-/// bind source, and the seeds of the running stack.
+pub(super) struct Binds {
+    /// One line per bind source.
+    pub(super) report: String,
+    /// The seeds of the running stack.
+    pub(super) seeds: Seeds,
+    pub(super) claims: Claims,
+}
+
+/// The data directories that must be marked on their nodes before the stack's tasks are placed.
+#[derive(Default)]
+pub(super) struct Claims(Option<(String, Cluster, BTreeMap<String, BindPlan>)>);
+
+impl Claims {
+    pub(super) async fn hold(self, connection: &Connection) -> Result<()> {
+        match self.0 {
+            Some((stack, cluster, plans)) => hold_data_dirs(connection, &stack, &cluster, &plans).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// Uploads the project's files and rewrites the bind mounts of `stack`.
 pub(super) async fn prepare(
     connection: &Connection,
     stack: &mut StackSpec,
     request: BindOptions<'_>,
     omissions: &mut Omissions,
     review: &mut super::review::Review,
-) -> Result<(String, Seeds)> {
+) -> Result<Binds> {
     let mut project = Project {
         dir: request.dir.to_owned(),
         sources: sources(stack, request.relative),
         data_files: BTreeSet::new(),
     };
     if project.sources.is_empty() {
-        return Ok((report::absolute_binds(stack, &project), Seeds::default()));
+        return Ok(Binds {
+            report: report::absolute_binds(stack, &project),
+            seeds: Seeds::default(),
+            claims: Claims::default(),
+        });
     }
     let cluster = fetch_cluster(connection, &stack.name, request.is_remote).await?;
     let policy = request.policy;
@@ -101,19 +127,26 @@ pub(super) async fn prepare(
     )
     .send(stack, &project, &plans, omissions)
     .await?;
-    if !is_confined && !request.plan && cluster.nodes.len() > 1 {
-        hold_data_dirs(connection, stack, &cluster, &plans).await?;
-    }
     let lines = report::project_binds(stack, &project, (&plans, &images), &cluster);
-    let lines = lines + &report::absolute_binds(stack, &project);
-    let lines = lines
-        + &replaced_files::restart_users(connection, stack, (&project, &plans, &images), &cluster, review)
-            .await?;
+    let mut lines = lines + &report::absolute_binds(stack, &project);
+    if !request.is_run {
+        lines +=
+            &replaced_files::restart_users(connection, stack, (&project, &plans, &images), &cluster, review)
+                .await?;
+    }
     mounts::rewrite(stack, &project, &plans, &images);
+    if request.is_run {
+        mounts::separate_edited(stack, &images, &cluster);
+    }
     if cluster.is_one_machine() && !is_confined && policy != Policy::Host {
         mark_project_files(stack, &project);
     }
-    Ok((lines, Seeds::of(cluster.running.values())))
+    let has_claims = !is_confined && cluster.nodes.len() > 1;
+    Ok(Binds {
+        report: lines,
+        seeds: Seeds::of(cluster.running.values()),
+        claims: Claims(has_claims.then(|| (stack.name.clone(), cluster, plans))),
+    })
 }
 
 /// Records which host paths are the project's, so that the backup of a single server includes them.
@@ -221,7 +254,7 @@ async fn inspect_host_paths(
 /// tasks.
 async fn hold_data_dirs(
     connection: &Connection,
-    stack: &StackSpec,
+    stack: &str,
     cluster: &Cluster,
     plans: &BTreeMap<String, BindPlan>,
 ) -> Result<()> {
@@ -263,7 +296,7 @@ async fn hold_data_dirs(
 /// held by that node.
 async fn unheld_data_dirs(
     connection: &Connection,
-    stack: &StackSpec,
+    stack: &str,
     cluster: &Cluster,
     plans: &BTreeMap<String, BindPlan>,
 ) -> Result<BTreeMap<NodeId, BTreeSet<String>>> {
@@ -277,13 +310,13 @@ async fn unheld_data_dirs(
         return Ok(dirs);
     }
     let request = v1::ListTasksRequest {
-        stack: stack.name.clone(),
+        stack: stack.to_owned(),
         current_only: true,
         ..v1::ListTasksRequest::default()
     };
     let nodes: BTreeMap<_, _> = cluster.nodes.iter().map(|node| (&node.id, node)).collect();
     for summary in list_tasks(connection, request).await? {
-        let name = summary.service_name.strip_prefix(&format!("{}_", stack.name));
+        let name = summary.service_name.strip_prefix(&format!("{stack}_"));
         let container = name.and_then(|name| cluster.running.get(name));
         let node = summary.task.node.as_ref().and_then(|id| nodes.get(id));
         let (Some(container), Some(node)) = (

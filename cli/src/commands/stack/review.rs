@@ -1,15 +1,9 @@
-//! Shows the findings of a deploy or rollback, and decides from them whether it may go ahead.
+//! Decides from the findings of a deploy or rollback whether it may go ahead.
 //!
-//! A command that can refuse first asks for a plan. Its real request then carries a gate, so that the leader also refuses
-//! any finding that has appeared since.
+//! A deploy has work to do on the nodes before its request, so one that can be refused first asks for a plan. Its real request
+//! then carries a gate, so that the leader also refuses any finding that has appeared since.
 
-use crate::{
-    failure::{Exit, hinted, usage},
-    output::{note_line, one_line},
-    progress::Omissions,
-    response::rpc_error,
-    terminal::{confirm, stdin_is_terminal},
-};
+use crate::{failure::hinted, journal, output::one_line, progress::Omissions, response::rpc_error};
 use anyhow::Result;
 use shoal_api::{
     convert::error_details,
@@ -28,6 +22,18 @@ pub(super) enum OnLoss {
     Ask,
     /// The user has confirmed all losses in advance.
     Accept,
+}
+
+impl OnLoss {
+    pub(super) fn on_cluster(is_dev: bool) -> Self {
+        if journal::accepts_losses() {
+            Self::Accept
+        } else if is_dev {
+            Self::Warn
+        } else {
+            Self::Ask
+        }
+    }
 }
 
 /// The findings that a command has shown.
@@ -60,14 +66,15 @@ impl Review {
         omissions
             .0
             .into_iter()
-            .for_each(|message| self.show(warning(message)));
+            .for_each(|message| self.show(journal::warning(message)));
     }
 
     /// Shows the findings of a plan. A dry run cannot see which addresses have been released, so such errors are left to
-    /// the real request.
+    /// the real request. So are those of images if the real request `has_logins`, which a leader of 0.4 does not use in a plan.
     pub(super) fn add_plan(
         &mut self,
         plan: Result<tonic::Response<v1::DeployStackResponse>, tonic::Status>,
+        has_logins: bool,
     ) -> Result<()> {
         match plan {
             Ok(response) => self.add(response.get_ref()),
@@ -76,6 +83,7 @@ impl Review {
                     error_details(&status).code(),
                     ErrorCode::Exhausted | ErrorCode::InUse | ErrorCode::Conflict
                 ) => {}
+            Err(status) if has_logins && error_details(&status).code() == ErrorCode::Image => {}
             Err(status) => return Err(rpc_error(status)),
         }
         Ok(())
@@ -107,18 +115,7 @@ impl Review {
     pub(super) fn gate(&self) -> Result<v1::ReviewGate> {
         self.check_strict()?;
         if self.on_loss == OnLoss::Ask && !self.losses.is_empty() {
-            let subjects = BTreeSet::from_iter(self.losses.iter().map(|loss| one_line(&loss.subject)));
-            let subjects = Vec::from_iter(subjects).join(", ");
-            if !stdin_is_terminal() {
-                return Err(usage(format!(
-                    "the stack was not changed, because of the losses above ({subjects}); give --force to confirm"
-                )));
-            }
-            if !confirm(&format!(
-                "WARNING! This deploy causes the losses above ({subjects})."
-            ))? {
-                return Err(Exit(1).into());
-            }
+            journal::confirm_losses(&self.losses)?;
         }
         let refuses = match self.on_loss {
             _ if self.is_strict => FindingLevel::Warning,
@@ -135,25 +132,17 @@ impl Review {
         if !self.shown.insert(finding.message.clone()) {
             return;
         }
+        journal::show(finding.clone());
         let mut message = one_line(&finding.message);
         match finding.level() {
-            FindingLevel::Note => return note_line(&format!("shoal: note: {message}")),
+            FindingLevel::Note => return,
             FindingLevel::Warning | FindingLevel::Unspecified => {}
             FindingLevel::Loss => {
                 message.insert_str(0, "loss: ");
                 self.losses.push(finding);
             }
         }
-        note_line(&format!("shoal: warning: {message}"));
         self.warnings.push(message);
-    }
-}
-
-fn warning(message: String) -> v1::Finding {
-    v1::Finding {
-        level: FindingLevel::Warning.into(),
-        message,
-        ..Default::default()
     }
 }
 

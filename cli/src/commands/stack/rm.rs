@@ -17,6 +17,8 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RmArgs {
+    #[command(flatten)]
+    force: crate::journal::Force,
     /// Stack names or IDs
     #[arg(required = true, value_name = "STACK", add = names(Names::Stacks))]
     stacks: Vec<String>,
@@ -24,20 +26,34 @@ pub(crate) struct RmArgs {
     gone: RemovalArgs,
 }
 
+/// Returns one line for each service and network that a removal covers.
+pub(super) fn describe(response: &v1::RemoveStackResponse) -> String {
+    let services = response.services.iter().map(|name| ("service", name));
+    let networks = response.networks.iter().map(|name| ("network", name));
+    services
+        .chain(networks)
+        .map(|(kind, name)| format!("Removing {kind} {name}\n"))
+        .collect()
+}
+
 /// Removes a stack, and waits until its containers have stopped.
 pub(super) async fn remove_and_wait(client: &Client, stack: &str) -> Result<()> {
-    let stacks = vec![stack.to_owned()];
     let gone = RemovalArgs { detach: false };
-    Box::pin(run(client, RmArgs { stacks, gone })).await
+    Box::pin(remove(client, vec![stack.to_owned()], gone)).await
 }
 
 pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
+    args.force.apply();
+    remove(client, args.stacks, args.gone).await
+}
+
+async fn remove(client: &Client, stacks: Vec<String>, gone: RemovalArgs) -> Result<()> {
     let connection = client.connect().await?;
     let mut failures = Failures::default();
     let mut removed = Vec::new();
-    for reference in args.stacks {
+    for reference in stacks {
         // Look up the IDs first: after the removal, the names do not resolve.
-        let ids = if args.gone.detach {
+        let ids = if gone.detach {
             Vec::new()
         } else {
             service_ids(&connection, &reference).await
@@ -52,11 +68,7 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
         };
         let response = response.into_inner();
         removed.extend(ids);
-        let services = response.services.iter().map(|name| ("service", name));
-        let networks = response.networks.iter().map(|name| ("network", name));
-        let lines = services.chain(networks);
-        let lines = lines.map(|(kind, name)| format!("Removing {kind} {name}\n"));
-        print(&lines.collect::<String>())?;
+        print(&describe(&response))?;
         print_notes(&response.notes);
     }
     failures.record(wait_for_removal(&connection, removed).await);

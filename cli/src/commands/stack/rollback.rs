@@ -17,6 +17,8 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RollbackArgs {
+    #[command(flatten)]
+    force: crate::journal::Force,
     /// Revision number from `stack history` (default: the one before the last deploy)
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
@@ -37,6 +39,7 @@ pub(crate) struct RollbackArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: RollbackArgs) -> Result<()> {
+    args.force.apply();
     let connection = client.connect().await?;
     let seeds = Seeds::of_stack(&connection, &args.stack).await?;
     let mut request = v1::RollbackStackRequest {
@@ -47,10 +50,10 @@ pub(crate) async fn run(client: &Client, args: RollbackArgs) -> Result<()> {
         request_id: request_id(),
         gate: None,
     };
-    let mut review = Review::new(args.strict, OnLoss::Warn);
+    let mut review = Review::new(args.strict, OnLoss::on_cluster(connection.is_dev().await?));
     if !args.plan {
         if review.needs_plan() {
-            review.add_plan(connection.control().rollback_stack(request.clone()).await)?;
+            review.add_plan(connection.control().rollback_stack(request.clone()).await, false)?;
         }
         (request.gate, request.plan) = (Some(review.gate()?), false);
     }

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     commands::{now, service::parse_scale},
     failure::Exit,
+    journal,
     output::note_line,
     signals::wait_for_signal,
 };
@@ -119,7 +120,7 @@ pub(crate) struct UpOptions {
     /// Also upload files and read-only directories that the running stack mounts as host paths or data
     #[arg(long)]
     ship_files: bool,
-    /// Do not ask before a loss of data, backups or routes, or before replacing another folder's stack
+    /// Do not ask before a loss, such as that of data or of a protection, or before replacing another project's stack
     #[arg(long, short_alias = 'y', alias = "yes")]
     force: bool,
     /// Services to start, with their dependencies (default: all)
@@ -165,9 +166,10 @@ pub(crate) async fn run(client: &Client, args: UpArgs) -> Result<()> {
 }
 
 pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: UpOptions) -> Result<()> {
+    journal::apply_force(options.force);
     let opening = Opening {
         is_announced: true,
-        force: options.force,
+        force: journal::accepts_losses(),
         starts_cluster: true,
     };
     let mut destination = Destination::find(client, project, opening).await?;
@@ -287,7 +289,7 @@ async fn attach(destination: &Destination, services: &[Service], options: &UpOpt
         });
         Exit::check(code)
     };
-    logs::follow(destination, options, work).await
+    Box::pin(logs::follow(destination, options, work)).await
 }
 
 /// Returns the exit code of a container that aborts the command.

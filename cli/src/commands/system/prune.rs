@@ -153,6 +153,10 @@ async fn prune_containers(connection: &Connection, ended_before: i64) -> Result<
     let request = v1::ContainerPruneRequest { ended_before };
     let response = connection.local().container_prune(request).await;
     let pruned = response.map_err(rpc_error)?.into_inner();
+    pruned
+        .removed
+        .iter()
+        .for_each(|id| crate::journal::record("container", id, v1::StackAction::Remove, ""));
     Ok((
         format_deleted("Containers", &pruned.removed),
         pruned.reclaimed_bytes,

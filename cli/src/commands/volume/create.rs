@@ -59,6 +59,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
     let response = response.map_err(rpc_error)?.into_inner();
     print_warnings(&response.warnings);
     let volume = response.volume.context("the daemon sent no volume")?;
+    crate::journal::record("volume", &volume.name, v1::StackAction::Create, "");
     if !args.backup.is_empty() {
         let driver = VolumeDriver {
             name: volume.driver,

@@ -62,6 +62,7 @@ pub(super) async fn run(client: &Client, node: Option<String>, args: ImportArgs)
         upload.finish().await?;
     }
     let previous = result.map_err(rpc_error)?.into_inner().previous;
+    crate::journal::record("volume", &args.name, v1::StackAction::Update, "import");
     if !previous.is_empty() {
         note_line(&format!("The previous files are in {previous}."));
     }

@@ -71,9 +71,8 @@ pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
             }
             result => result.map_err(rpc_error)?.into_inner(),
         };
-        if removed.deletion.is_some() || !args.now {
-            trash::report(removed.deletion, &[name.to_owned()]);
-        }
+        let for_good = args.now.then(v1::Deletion::default);
+        trash::report(removed.deletion.or(for_good), &[name.to_owned()]);
         Ok(())
     })
     .await

@@ -6,6 +6,7 @@ use crate::{
     connect::Connection,
     failure::hinted,
     filter::FilterArgs,
+    journal,
     output::{ListArgs, note_line, one_line, print},
     response::rpc_error,
     view::trash::{describe_period, listing},
@@ -14,7 +15,7 @@ use anyhow::Result;
 use shoal_api::v1;
 use shoal_core::{
     data::trash::{self, TrashEntry},
-    model::{DeletedVolume, NodeId},
+    model::{Cluster, DeletedVolume, NodeId},
 };
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ pub(crate) struct UndeleteArgs {
 
 /// Says what has become of the `removed` volumes' files. A node of the previous release sends no `deletion`.
 pub(crate) fn report(deletion: Option<v1::Deletion>, removed: &[String]) {
+    removed
+        .iter()
+        .for_each(|name| journal::record("volume", name, v1::StackAction::Remove, ""));
     let Some(deletion) = deletion else {
         let describe =
             |name| format!("volume {name} is deleted for good, because its node's release has no trash");
@@ -53,6 +57,37 @@ pub(crate) fn report(deletion: Option<v1::Deletion>, removed: &[String]) {
     print_warnings(&Vec::from_iter(lost.map(|(name, reason)| {
         format!("the deletion of volume {name} cannot be undone, because {reason}")
     })));
+}
+
+/// Says what has become of the files of volumes that the leader has deleted.
+pub(crate) async fn report_deletion(connection: &Connection, kept: Vec<String>, lost: Vec<String>) {
+    if kept.is_empty() && lost.is_empty() {
+        return;
+    }
+    kept.iter()
+        .chain(&lost)
+        .for_each(|name| drop(print(&format!("{name}\n"))));
+    let cluster = connection
+        .control()
+        .get_cluster(v1::GetClusterRequest { omit_tokens: true })
+        .await;
+    let cluster = cluster
+        .ok()
+        .and_then(|response| Cluster::try_from(response.into_inner().cluster?).ok());
+    let period = cluster.and_then(|cluster| cluster.spec.trash_period);
+    let period = period.unwrap_or(trash::default_period(
+        connection.is_dev().await.unwrap_or_default(),
+    ));
+    let deletion = v1::Deletion {
+        kept,
+        lost: lost
+            .into_iter()
+            .map(|name| (name, "its node's trash cannot keep it".to_owned()))
+            .collect(),
+        period_ns: u64::try_from(period.as_nanos()).unwrap_or(u64::MAX),
+        ..v1::Deletion::default()
+    };
+    report(Some(deletion), &[]);
 }
 
 /// Deletes the volumes with this name or id from the trash of any node. Returns whether there was one.

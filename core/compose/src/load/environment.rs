@@ -43,6 +43,8 @@ pub fn files_from_variables(
 pub(super) struct Environment {
     pub(super) values: BTreeMap<String, String>,
     origins: BTreeMap<String, Origin>,
+    /// The variables that an env file sets, but that have another value already.
+    pub(super) overridden: BTreeSet<String>,
     /// The first env file with a value that is built from `COMPOSE_PROJECT_NAME`.
     name_used_at: Option<Location>,
 }
@@ -63,6 +65,7 @@ impl Environment {
                 .keys()
                 .map(|name| (name.clone(), origin(name)))
                 .collect(),
+            overridden: BTreeSet::new(),
             name_used_at: None,
         };
         let listed = Some(environment.list(ENV_FILES, ",")).filter(|paths| !paths.is_empty());
@@ -126,6 +129,10 @@ impl Environment {
             }
             added.extend(parsed.values);
         }
+        let differing = added
+            .iter()
+            .filter(|(name, value)| self.values.get(*name).is_some_and(|own| own != *value));
+        self.overridden.extend(differing.map(|(name, _)| name.clone()));
         added.append(&mut self.values);
         self.values = added;
     }

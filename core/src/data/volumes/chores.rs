@@ -130,6 +130,9 @@ fn stale_copies(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {
         let node = holds::stale_node(view, volume, copy)?;
         let name = volume.name.clone();
         let id = node.id.clone();
+        if copy.reason == StaleReason::Replaced && is_in_use(view, node, volume) {
+            return None;
+        }
         Some(if reports(node, &name) {
             Chore::SetAside {
                 name,
@@ -141,6 +144,24 @@ fn stale_copies(view: &StoreView, volume: &ClusterVolume) -> Vec<Chore> {
         })
     });
     copies.collect()
+}
+
+/// Returns whether a task on the node still has to stop before the volume can be deleted, or an operation has to end.
+fn is_in_use(view: &StoreView, node: &Node, volume: &ClusterVolume) -> bool {
+    let name = &volume.name;
+    let mut tasks = view
+        .tasks_on_node(&node.id)
+        .filter(|task| !task.status.state.is_terminal() && !task.is_unassigned());
+    let mut operations = view
+        .volume_operations()
+        .filter(|operation| !operation.is_finished());
+    operations.any(|operation| !operation.kind.installs() && operation.involves(name, &node.id))
+        || tasks.any(|task| {
+            let revision = view.revision(&task.revision_key());
+            revision.is_some_and(|revision| {
+                super::raw_names(&revision.task.container).any(|mounted| mounted == name)
+            })
+        })
 }
 
 /// Returns the chores that record the identity of adopted data, and of new data under a replica's name.

@@ -4,7 +4,10 @@ use super::{backups, has, holds, identity, names, noun, remote, unclaimed, usage
 use crate::{
     data::{host_paths, mirror::placement::wait_reason},
     model::{ContainerSpec, Node, Service, Slot, Task, TaskSpec},
-    request::rejection::{Rejection, RejectionCode},
+    request::{
+        advice::Advice,
+        rejection::{Rejection, RejectionCode},
+    },
     store::StoreView,
 };
 
@@ -18,7 +21,7 @@ pub(crate) fn obstacle(view: &StoreView, task: &Task, node: &Node) -> Option<Str
     let names = names(view, (&service.id, &task.slot), Some(&node.id), spec);
     let elsewhere = names.iter().find_map(|name| match task.slot {
         Slot::Replica(_) => meant_copy(view, service, &task.slot, spec, node, name)
-            .map(|other| left_behind(name, node, other)),
+            .map(|other| left_behind(view, name, node, other)),
         Slot::Node(_) => not_recovered(view, (service, &task.slot), node, name),
     });
     elsewhere.or_else(|| remote::obstacle(view, (service, &task.slot), Some(node), spec))
@@ -110,13 +113,22 @@ pub(crate) fn meant_copy<'a>(
 }
 
 /// Describes data of a replica that is on another node than the rest of its data.
-fn left_behind(name: &str, node: &Node, other: &Node) -> String {
+fn left_behind(view: &StoreView, name: &str, node: &Node, other: &Node) -> String {
     let kind = noun(name);
     let here = node.name();
     let there = other.name();
+    let advice = Advice::MoveVolume {
+        name,
+        from: other,
+        to: Some(node),
+    }
+    .plan(view);
+    let first = advice
+        .map(|command| format!("move it ({command}), or "))
+        .unwrap_or_default();
     format!(
-        "{kind} {name} is on node {there}, but the task's other data is on node {here}: move it (shoal volume --node \
-         {there} move {name} --to {here}), or mount another {kind} to start with an empty one"
+        "{kind} {name} is on node {there}, but the task's other data is on node {here}: {first}mount another {kind} to start \
+         with an empty one"
     )
 }
 

@@ -7,8 +7,8 @@ use super::{DataLocation, anonymous, identity, names, placement::DataWait};
 use crate::{
     data::mirror::{self, placement},
     model::{
-        ClusterVolume, DataName, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, Task, TaskSpec,
-        VolumeOperation,
+        ClusterVolume, DataName, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, StaleReason, Task,
+        TaskSpec, VolumeOperation,
     },
     plan::orchestrator::tasks::{is_live, is_stopped},
     store::StoreView,
@@ -27,6 +27,13 @@ pub(crate) fn is_task_held(view: &StoreView, task: &Task) -> bool {
 
 /// Returns whether the task mounts data that a copy on another node has superseded.
 pub(crate) fn mounts_stale_copy(view: &StoreView, task: &Task) -> bool {
+    // A service that waits for its removal stops after its dependents, also if its volume is to be deleted.
+    if view
+        .service(&task.service)
+        .is_some_and(|service| service.removal.is_some())
+    {
+        return false;
+    }
     let node = task.node.as_ref().and_then(|id| view.node(id));
     node.zip(view.revision(&task.revision_key()))
         .is_some_and(|(node, revision)| {
@@ -160,6 +167,17 @@ pub(crate) fn stale_node<'a>(
     view.node(&copy.node).filter(is_ready).or_else(rejoined)
 }
 
+/// Returns the ready nodes that have yet to move their copy of the volume to the trash.
+pub fn deleting_nodes<'a>(view: &'a StoreView, name: &str) -> impl Iterator<Item = &'a Arc<Node>> {
+    view.cluster_volume(name).into_iter().flat_map(move |volume| {
+        let copies = volume
+            .stale
+            .iter()
+            .filter(|copy| copy.reason == StaleReason::Replaced);
+        copies.filter_map(move |copy| stale_node(view, volume, copy))
+    })
+}
+
 /// Returns whether `node` may be the machine with the stale copy, after it has left the cluster and joined again.
 fn is_same_machine(view: &StoreView, volume: &ClusterVolume, copy: &StaleCopy, node: &Node) -> bool {
     node.name() == copy.hostname && is_lost(view, &copy.node) && volume.replica_on(&node.id).is_none()
@@ -195,7 +213,7 @@ fn holding(view: &StoreView) -> impl Iterator<Item = &Arc<VolumeOperation>> {
         .filter(|operation| operation.holds_tasks())
 }
 
-fn uses(view: &StoreView, operation: &VolumeOperation, task: &Task) -> bool {
+pub(crate) fn uses(view: &StoreView, operation: &VolumeOperation, task: &Task) -> bool {
     let (Some(node), Some(revision)) = (&task.node, view.revision(&task.revision_key())) else {
         return false;
     };

@@ -167,6 +167,9 @@ pub struct ClusterStatus {
     /// By the name of the stack, which need not exist.
     #[serde(default)]
     pub quotas: BTreeMap<String, crate::model::Quota>,
+    /// What outlasts stacks, by their names.
+    #[serde(default)]
+    pub stacks: BTreeMap<String, crate::model::StackMemory>,
 }
 
 impl ClusterStatus {

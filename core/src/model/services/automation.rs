@@ -81,6 +81,9 @@ pub struct JobStatus {
     /// The most recent runs, oldest first.
     pub runs: Vec<JobRun>,
     pub last_skipped: Option<SkippedRun>,
+    /// Set from the removal of the schedule until a user runs the job. No other change runs it meanwhile.
+    #[serde(default)]
+    pub on_demand: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -223,6 +226,11 @@ impl ReplicaMove {
 impl Service {
     pub fn is_scheduled(&self) -> bool {
         self.spec.automation.schedule.is_some()
+    }
+
+    /// Returns whether this is a job that only its schedule or a user runs, and no change of its spec.
+    pub fn runs_on_request(&self) -> bool {
+        self.is_scheduled() || self.automation.job.on_demand
     }
 
     pub fn active_rebalance(&self) -> Option<&RebalanceStatus> {

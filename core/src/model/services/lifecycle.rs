@@ -2,6 +2,7 @@
 //!
 //! Messages, files and users see them as labels, which `store::format::labels` translates.
 
+use crate::model::{ServiceId, StopOptions, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, path::Path};
 
@@ -33,6 +34,34 @@ pub struct ContainerLifecycle {
     pub awaits_client: bool,
     /// The paths whose anonymous volumes are deleted with each container. They contain no colon.
     pub ephemeral: BTreeSet<String>,
+}
+
+/// A stop or restart that a user has requested, and that waits for those of other services.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingChange {
+    pub action: PendingAction,
+    pub stop: StopOptions,
+    /// The services whose turn comes first.
+    pub after: BTreeSet<ServiceId>,
+    pub since: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PendingAction {
+    Stop,
+    /// Replaces all tasks at once.
+    Restart,
+    /// Replaces the tasks in a rolling update.
+    Roll,
+}
+
+impl PendingAction {
+    pub fn noun(self) -> &'static str {
+        match self {
+            Self::Stop => "stop",
+            Self::Restart | Self::Roll => "restart",
+        }
+    }
 }
 
 impl ContainerLifecycle {

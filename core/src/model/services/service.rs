@@ -39,13 +39,15 @@ pub struct Service {
     /// The node that holds each replica's named volumes, by replica number. The replica's later tasks are
     /// placed there.
     pub volume_nodes: BTreeMap<u32, VolumeNode>,
-    /// Set if the service's stack was removed and its dependents have not stopped yet.
+    /// Set if the service was removed together with its dependents, which have not stopped yet.
     pub removal: Option<Removal>,
     /// The spec before the last change by a user. An automatic rollback clears it.
     #[serde(default)]
     pub previous_spec: Option<PreviousSpec>,
     #[serde(default)]
     pub automation: AutomationStatus,
+    #[serde(default)]
+    pub pending: Option<crate::model::PendingChange>,
 }
 
 impl Service {

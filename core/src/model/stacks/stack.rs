@@ -34,6 +34,8 @@ pub struct Stack {
     /// The time of the current deploy, if the stack has changed since. Read it with [`Self::deploy_time`].
     #[serde(default)]
     pub deployed_at: Option<WallTime>,
+    #[serde(default)]
+    pub origin: Option<crate::model::ProjectOrigin>,
 }
 
 impl Stack {

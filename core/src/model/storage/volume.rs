@@ -57,7 +57,7 @@ pub enum StaleReason {
     Moved,
     /// The copy may have changes that no backup has. It is kept.
     Diverged,
-    /// A deleted volume has come back in its place. The copy goes to the trash.
+    /// A user has deleted the copy, or a deleted volume has come back in its place. The copy goes to the trash.
     Replaced,
 }
 

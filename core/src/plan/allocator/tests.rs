@@ -93,6 +93,7 @@ impl World {
 fn service(ids: &mut IdGen) -> Service {
     let id = ServiceId::mint(ids);
     Service {
+        pending: None,
         spec: ServiceSpec {
             name: id.to_string(),
             labels: Labels::new(),

@@ -19,9 +19,10 @@ use std::{collections::BTreeSet, sync::Arc};
 /// Maximum number of tasks that a slot keeps for the logs of recent runs, which may have been retried often.
 const MAX_RECENT_TASKS: usize = 25;
 
-/// Returns whether the service is a scheduled job that has no active run, and therefore gets no tasks.
+/// Returns whether the service is a job that waits for its schedule or for a user, and therefore gets no tasks.
 pub(crate) fn is_between_runs(service: &Service) -> bool {
-    service.is_scheduled() && service.automation.job.active_run().is_none()
+    let job = &service.automation.job;
+    job.on_demand || (service.is_scheduled() && job.active_run().is_none())
 }
 
 /// Returns how many of the slot's tasks belong to the recorded runs of a scheduled job.
@@ -38,6 +39,7 @@ pub(super) fn recent_task_count(view: &StoreView, service: &Service, slot: &Slot
 pub(crate) fn in_current_run(service: &Service, task: &Task) -> bool {
     match &service.spec.own {
         Some(standalone) => task.sequence > standalone.earlier_tasks,
+        None if service.automation.job.on_demand => false,
         None if service.is_scheduled() => task.run == service.automation.job.last_number(),
         None => !service.spec.mode.is_job() || task.revision == service.revision,
     }

@@ -274,12 +274,13 @@ impl DirtySet {
                     }
                 }
             }
-            // The result of a backup, an alert or a floating address affects no service.
+            // The result of a backup, an alert, a floating address or the memory of a stack affects no service.
             Object::Cluster(new)
                 if matches!(&event.old, Some(Object::Cluster(old))
                     if old.spec == new.spec &&
                         (old.status.backup != new.status.backup || old.status.alerts != new.status.alerts
-                            || old.status.addresses != new.status.addresses)) => {}
+                            || old.status.addresses != new.status.addresses || old.status.stacks != new.status.stacks)) =>
+                {}
             Object::Cluster(_) => self
                 .sweeps
                 .extend(view.services().map(|service| service.id.clone())),

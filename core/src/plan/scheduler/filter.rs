@@ -225,7 +225,7 @@ impl Rejections {
 }
 
 /// Describes why a filter has rejected this node.
-pub(super) fn describe_rejection(filter: Filter, requirements: &Requirements, node: &Node) -> String {
+pub(crate) fn describe_rejection(filter: Filter, requirements: &Requirements, node: &Node) -> String {
     let text = describe_filter(filter, requirements);
     match own_reason(filter, node) {
         Some(reason) => format!("{text} ({reason})"),

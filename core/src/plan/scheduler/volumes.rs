@@ -24,6 +24,7 @@ use crate::{
             tasks::{is_live, is_stopping},
         },
     },
+    request::advice::Advice,
     store::StoreView,
 };
 use std::{
@@ -157,11 +158,20 @@ pub(super) fn preassigned_obstacle(
         return Some(detail);
     }
     let kind = volumes::noun(volume);
-    let here = node.name();
-    let there = view.node(there)?.name();
+    let from = view.node(there)?;
+    let advice = Advice::MoveVolume {
+        name: volume,
+        from,
+        to: Some(node),
+    }
+    .plan(view);
+    let other = advice
+        .map(|command| format!(", or move the {kind} ({command})"))
+        .unwrap_or_default();
+    let [here, there] = [node.name(), from.name()];
     Some(format!(
         "{kind} {volume} is on node {there}, but {}, whose namespaces the task shares, runs on node {here}: let that run on \
-         {there}, or move the {kind} (shoal volume --node {there} move {volume} --to {here})",
+         {there}{other}",
         anchor.spec.name
     ))
 }
@@ -295,7 +305,7 @@ fn describe_wait(
     requirements: &Requirements,
 ) -> String {
     let text = describe_obstacle(view, location, node, filter, requirements);
-    if VolumeSlot::of_volume(&location.volume).is_none() {
+    if VolumeSlot::of_volume(&location.volume).is_none() || !has_other_node(view, node, requirements) {
         return text;
     }
     format!(
@@ -331,6 +341,13 @@ fn describe_obstacle(
         .and_then(|record| record.replica_on(&node.id));
     let has_backup = replica.is_some_and(|(_, replica)| replica.backup.last.is_some());
     let reason = match (filter, node.status.state, node.spec.availability) {
+        (Filter::Ready, NodeState::Down | NodeState::Unknown, _)
+            if !has_other_node(view, node, requirements) =>
+        {
+            return format!(
+                "{subject}, which is not reachable: bring the node back, since no other active node meets the task's constraints"
+            );
+        }
         (Filter::Ready, NodeState::Down | NodeState::Unknown, _) if has_backup => {
             return format!(
                 "{subject}, which is not reachable: bring the node back, or restore its volumes from their backups \
@@ -357,8 +374,35 @@ fn describe_obstacle(
         Filter::Ready => "activate the node",
         _ => "change that",
     };
-    format!(
-        "{subject}, {reason}; {first}, move the {kind} (shoal volume move {volume}), or {remove} to start with an \
-         empty one elsewhere"
-    )
+    let advice = Advice::MoveVolume {
+        name: volume,
+        from: node,
+        to: None,
+    };
+    match advice.plan(view) {
+        Ok(command) => format!(
+            "{subject}, {reason}; {first}, move the {kind} ({command}), or {remove} to start with an empty one elsewhere"
+        ),
+        Err(refusal) if has_other_node(view, node, requirements) => format!(
+            "{subject}, {reason}, and it cannot move ({}); {first}, or {remove} to start with an empty one elsewhere",
+            refusal.message
+        ),
+        Err(refusal) => format!(
+            "{subject}, {reason}, and it cannot move ({}); {first}",
+            refusal.message
+        ),
+    }
+}
+
+/// Returns whether the task's constraints allow an active node besides this one.
+fn has_other_node(view: &StoreView, node: &Node, requirements: &Requirements) -> bool {
+    let mut others = view
+        .nodes()
+        .filter(|other| other.id != node.id && other.is_active());
+    others.any(|other| {
+        requirements
+            .constraints
+            .iter()
+            .all(|constraint| constraint.matches(other))
+    })
 }

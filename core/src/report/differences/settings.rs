@@ -50,7 +50,7 @@ pub(crate) fn of_deploy(before: &StoreView, after: &StoreView, id: &StackId) -> 
 }
 
 /// Returns the changes between two specs of a stack, except those to services.
-pub(super) fn between_specs(old: &StackSpec, new: &StackSpec) -> Vec<StackSettingChange> {
+pub(crate) fn between_specs(old: &StackSpec, new: &StackSpec) -> Vec<StackSettingChange> {
     let [old, new] = [old, new].map(Declared::of);
     [
         compare(&old.settings, &new.settings),
@@ -61,6 +61,14 @@ pub(super) fn between_specs(old: &StackSpec, new: &StackSpec) -> Vec<StackSettin
 
 /// Returns the names of the fields that differ.
 pub(crate) fn between_networks(old: &NetworkSpec, new: &NetworkSpec) -> Vec<String> {
+    changed_fields(&hidden_fields(old), &hidden_fields(new))
+}
+
+/// Returns the names of the fields of a struct that differ.
+pub(crate) fn changed_keys<T: Serialize + PartialEq>(old: &T, new: &T) -> Vec<String> {
+    if old == new {
+        return Vec::new();
+    }
     changed_fields(&hidden_fields(old), &hidden_fields(new))
 }
 

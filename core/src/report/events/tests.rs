@@ -63,6 +63,7 @@ impl World {
 
 fn service(ids: &mut IdGen) -> Service {
     Service {
+        pending: None,
         id: ServiceId::mint(ids),
         meta: Meta::default(),
         spec: ServiceSpec {

@@ -7,7 +7,7 @@ use crate::{
         BackupStatus, DataName, MAX_HOST_PATHS, MAX_NODE_VOLUMES, MAX_UNLISTED_VOLUMES, Node, NodeState,
         TaskState, calendar::format_utc,
     },
-    request::{limits::MAX_VOLUME_RECORDS, second_writers},
+    request::{advice::Advice, limits::MAX_VOLUME_RECORDS, second_writers},
     store::StoreView,
 };
 
@@ -29,7 +29,12 @@ pub(super) fn all(view: &StoreView) -> Vec<Problem> {
                 && (has_policy || replica.backup.late)
             {
                 let cause = format!("on node {}, {cause}", replica.hostname);
-                let step = format!("see `shoal volume ls --cluster`, and try `shoal volume backup {name}`");
+                let advice = Advice::BackUpVolume {
+                    name,
+                    node: &replica.hostname,
+                }
+                .offer(view, ", and try ", "");
+                let step = format!("see `shoal volume ls --cluster`{advice}");
                 problems.push(Subject::Volume(name.clone()).has(kind, cause, step));
             }
         }

@@ -17,7 +17,7 @@ use crate::{
         restart,
     },
     report::{explain, limits},
-    request::second_writers,
+    request::{advice::Advice, second_writers},
     store::StoreView,
 };
 use std::{sync::Arc, time::Duration};
@@ -35,6 +35,9 @@ const PERIODIC_DELAY: Duration = Duration::from_secs(30);
 /// A run is hung once it has made a scheduled time be skipped, and has lasted this long and twice as long as any recent one.
 const MIN_HUNG_TIME: Duration = Duration::from_secs(60);
 
+/// How long a stop or restart may wait for its turn. That covers a rolling update of a few replicas.
+const MAX_PENDING_TIME: Duration = Duration::from_secs(300);
+
 /// Returns a service's problems, the most severe first. A standalone container's only problem is a crash loop.
 pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Problem> {
     if service.removal.is_some() {
@@ -43,7 +46,7 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
     let subject = Subject::Service(service.spec.name.clone());
     let found = [
         of_replicas(view, service, &subject, now),
-        of_runs(service, &subject, now),
+        of_runs(view, service, &subject, now),
         of_update(view, service, &subject),
         completion::outdated_data(view, service).map(|data| {
             let cause = format!("it has not run on the present {} {data}", volumes::noun(&data));
@@ -54,12 +57,26 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
             )
         }),
         of_limits(view, service, &subject),
+        of_pending(view, service, &subject, now),
     ];
     found
         .into_iter()
         .flatten()
         .filter(|it| service.spec.own.is_none() || it.kind == "crash-loop")
         .collect()
+}
+
+/// Reports a stop or restart that has waited long for its turn. Its client may be gone.
+fn of_pending(view: &StoreView, service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
+    let change = service
+        .pending
+        .as_ref()
+        .filter(|change| now.since(change.since) > MAX_PENDING_TIME)?;
+    let earlier = change.after.iter().filter_map(|id| view.service(id));
+    let names = Vec::from_iter(earlier.map(|other| other.spec.name.as_str())).join(", ");
+    let cause = format!("its {} waits for that of {names}", change.action.noun());
+    let step = "see `shoal service why` of those services; any other change of this service cancels the wait";
+    Some(subject.has("change-pending", cause, step))
 }
 
 fn of_limits(view: &StoreView, service: &Service, subject: &Subject) -> Option<Problem> {
@@ -180,7 +197,7 @@ fn is_held(view: &StoreView, task: &Task) -> bool {
     })
 }
 
-fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
+fn of_runs(view: &StoreView, service: &Service, subject: &Subject, now: Timestamp) -> Option<Problem> {
     let name = &service.spec.name;
     let job = &service.automation.job;
     if !service.is_scheduled() || job.suspended {
@@ -201,7 +218,7 @@ fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Probl
         return Some(subject.has(
             "job-hung",
             cause,
-            format!("run `shoal job stop {name}`, and give the job a timeout"),
+            Advice::StopJob(service).offer(view, "run ", ", and ") + "give the job a timeout",
         ));
     }
     let last = job.runs.iter().rfind(|it| it.state != RunState::Running)?;
@@ -214,8 +231,9 @@ fn of_runs(service: &Service, subject: &Subject, now: Timestamp) -> Option<Probl
         let cause = format!("run {} had not ended when the next one replaced it", last.number);
         return Some(subject.has("job-hung", cause, format!("see `shoal service logs {name}`")));
     }
-    let step = format!("see `shoal service logs {name}`, and repeat it with `shoal job run {name}`");
     (last.state == RunState::Failed).then(|| {
+        let repetition = Advice::RunJob(service).offer(view, ", and repeat it with ", "");
+        let step = format!("see `shoal service logs {name}`{repetition}");
         subject.has(
             "job-failed",
             format!("run {}: {}", last.number, last.message),
@@ -232,7 +250,8 @@ fn of_update(view: &StoreView, service: &Service, subject: &Subject) -> Option<P
             .err()
             .and_then(|conflict| conflict.hint);
         let remedy = remedy.unwrap_or_else(|| {
-            format!("run `shoal service rollback {name}` or `shoal service resume {name}`")
+            let rollback = Advice::RollBack(service).offer(view, "", " or ");
+            format!("run {rollback}`shoal service resume {name}`")
         });
         subject.has(
             "update-paused",

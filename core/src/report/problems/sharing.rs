@@ -4,6 +4,7 @@ use super::{Problem, Subject};
 use crate::{
     data::volumes::{self, anonymous, databases, replicas, writers::writable_mounts},
     model::{DataRecord, Mount, MountSource, Node, Service, Task, TaskState, VolumeSlot, templates},
+    request::advice::Advice,
     store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,10 +81,16 @@ fn of_shared_data(
         let new = writers.iter().find(|new| {
             old.service.meta.created_at < new.service.meta.created_at && is_renamed(view, old, new)
         })?;
-        Some((&old.service.spec.name, &new.service.spec.name))
+        Some((old.service, &new.service.spec.name))
     })?;
+    let removal = Advice::RemoveService(old).plan(view);
+    let removal = removal.map_or_else(
+        |_refusal| "remove that".to_owned(),
+        |command| format!("run `{command}`"),
+    );
+    let old = &old.spec.name;
     let cause = format!("{old} and {new} run the same program, and both write to it on node {host}");
-    let step = format!("if {new} replaces {old}, run `shoal service rm {old}`, which keeps the data");
+    let step = format!("if {new} replaces {old}, {removal}, which keeps the data");
     Some(subject.has("second-writer", cause, step))
 }
 

@@ -32,10 +32,7 @@ pub(in crate::request) fn deploy(
 ) -> PlanResult<Response> {
     let mut response = crate::request::write(tx, request)?;
     let mut probes = probes.clone();
-    let Response::Stack {
-        settings, findings, ..
-    } = &mut response
-    else {
+    let Response::Stack { settings, .. } = &mut response else {
         return Ok(response);
     };
     for (name, size) in sizes {
@@ -65,7 +62,7 @@ pub(in crate::request) fn deploy(
     for name in sizes.keys() {
         let obstacle =
             mirror::of(&tx.view, name).and_then(|it| status::failover_obstacle(&tx.view, name, it));
-        findings.extend(obstacle.map(|cause| {
+        tx.findings.extend(obstacle.map(|cause| {
             crate::review::FindingCode::Placement
                 .about(name, format!("volume {name} cannot fail over: {cause}"))
         }));

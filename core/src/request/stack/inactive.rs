@@ -1,4 +1,4 @@
-//! Prepares a deployed stack for the run of a service whose profile is inactive.
+//! Gives a one-off run the networks, secrets and configs that its file describes, without changing those of the stack.
 
 use super::names;
 use crate::{
@@ -6,21 +6,24 @@ use crate::{
     request::{
         network, payload,
         rejection::{Rejection, RejectionCode},
+        service_run::private_name,
         transaction::{PlanResult, Transaction},
         validate,
     },
 };
 use std::collections::BTreeMap;
 
-/// Creates the file's networks, secrets and configs that do not exist. Returns the stack, and the file with stored names.
-pub(in crate::request) fn add_missing_objects(
+/// Creates copies for the job of the file's objects that the stack lacks, or has with other contents. Returns the stack, and the
+/// file with stored names.
+pub(in crate::request) fn add_private_objects(
     tx: &mut Transaction<'_>,
     file: &StackSpec,
+    name_job: impl FnOnce(&str) -> PlanResult<String>,
 ) -> PlanResult<(StackId, StackSpec)> {
     let stack = tx.base().stack_by_name(&file.name).ok_or_else(|| {
         Rejection::new(
             RejectionCode::NotFound,
-            format!("there is no stack {:?}", file.name),
+            format!("stack {:?} is not deployed", file.name),
         )
         .with_hint("run `shoal up` first")
     })?;
@@ -32,20 +35,32 @@ pub(in crate::request) fn add_missing_objects(
     };
     Rejection::from_field_errors(validate::stack(&objects)).map_or(Ok(()), Err)?;
     names::qualify(&mut file);
-    for declared in file.networks.values() {
+    let job = name_job(file.services.values().next().map_or("", |service| &service.name))?;
+    for (number, declared) in file.networks.values_mut().enumerate() {
         if let StackNetwork::Own(spec) = declared
             && tx.view.network_by_name(&spec.name).is_none()
         {
+            spec.name = private_name(&job, number);
             network::insert(tx, spec.clone(), Some(&stack.id))?;
         }
     }
-    for declared in file.secrets.values().chain(file.configs.values()) {
-        if let StackPayload::Own {
+    for (number, declared) in file
+        .secrets
+        .values_mut()
+        .chain(file.configs.values_mut())
+        .enumerate()
+    {
+        let StackPayload::Own {
             spec,
             content: Some(content),
         } = declared
-            && tx.view.payload_by_name(spec.kind, &spec.name).is_none()
-        {
+        else {
+            continue;
+        };
+        let deployed = tx.view.payload_by_name(spec.kind, &spec.name);
+        let version = deployed.and_then(|deployed| tx.view.payload_version(&payload::newest(deployed)));
+        if version.is_none_or(|version| version.content != *content || version.template != spec.template) {
+            spec.name = private_name(&job, number);
             payload::insert(tx, spec, content, Some(&stack.id))?;
         }
     }

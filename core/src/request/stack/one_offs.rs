@@ -89,7 +89,7 @@ pub(super) fn has_failed(view: &StoreView, service: &Service) -> bool {
         .tasks_of_service(&service.id)
         .map(|task| &task.slot)
         .collect();
-    !service.is_scheduled()
+    !service.runs_on_request()
         && slots
             .into_iter()
             .any(|slot| slot::has_failed(view, service, slot))

@@ -32,6 +32,7 @@ pub struct DeployOptions {
     pub stop_grace: Option<Duration>,
     /// The contents of the external secrets to create if they do not exist, by their names in the cluster.
     pub generated: BTreeMap<String, PayloadContent>,
+    pub project: Option<super::ProjectClaim>,
 }
 
 impl DeployOptions {

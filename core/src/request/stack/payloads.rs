@@ -91,7 +91,7 @@ impl Deploy<'_> {
             });
         let named: BTreeSet<_> = declared.collect();
         let in_use = payload::in_use(&tx.view);
-        for payload in own_payloads(tx.base(), self.id) {
+        for payload in own_payloads(&tx.view, self.id) {
             let stack = tx.base().stack(self.id);
             let is_needed =
                 in_use.contains(&payload.id) || !stack.is_some_and(|stack| is_reproducible(stack, &payload));

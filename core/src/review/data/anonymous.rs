@@ -6,12 +6,15 @@
 use super::{DataReview, Survey};
 use crate::{
     data::volumes::{anonymous, databases, replicas},
-    model::{ContainerSpec, NodeId, Service, Slot, TaskState, VolumeSlot, container_id},
+    model::{ContainerSpec, NodeId, Service, Slot, Task, TaskState, VolumeSlot, container_id},
     plan::orchestrator::sharing,
-    review::{Finding, FindingCode},
+    review::{Finding, FindingCode, Intent, drains},
     store::StoreView,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Returns the running containers whose anonymous volumes the request deletes, by node.
 pub(super) fn containers(review: &DataReview<'_>) -> BTreeMap<NodeId, BTreeSet<String>> {
@@ -53,8 +56,8 @@ fn may_gain_volume(old: &Service, service: &Service) -> bool {
 pub(super) fn findings(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding> {
     let mut findings =
         Vec::from_iter(replaced(review).filter_map(|service| discarded(review, service, survey)));
-    for old in removed(review) {
-        findings.extend(of_removal(review.before, old));
+    if review.intent != Intent::Remove {
+        findings.extend(removed(review).filter_map(|old| of_removal(review.before, old)));
     }
     for service in &review.services {
         match review.before.service(&service.id) {
@@ -250,24 +253,6 @@ fn discarded(review: &DataReview<'_>, service: &Service, survey: &Survey) -> Opt
     Some(FindingCode::DataDiscarded.about(name, message))
 }
 
-/// Returns the old state of the services that the request may have changed.
-fn old_services<'a>(review: &'a DataReview<'_>) -> Vec<&'a Service> {
-    match review.stack {
-        Some(stack) if review.is_deploy => review
-            .before
-            .services_of_stack(&stack.id)
-            .map(AsRef::as_ref)
-            .collect(),
-        Some(_) | None => {
-            let old = review
-                .services
-                .iter()
-                .filter_map(|service| review.before.service(&service.id));
-            old.map(AsRef::as_ref).collect()
-        }
-    }
-}
-
 fn removed<'a>(review: &'a DataReview<'_>) -> impl Iterator<Item = &'a Service> {
     let is_gone = |old: &&Service| {
         review
@@ -275,19 +260,37 @@ fn removed<'a>(review: &'a DataReview<'_>) -> impl Iterator<Item = &'a Service> 
             .service(&old.id)
             .is_none_or(|new| new.removal.is_some())
     };
-    old_services(review)
-        .into_iter()
+    review
+        .old_services
+        .iter()
+        .copied()
         .filter(|old| old.removal.is_none())
         .filter(is_gone)
 }
 
-/// Returns the old state of the services that lose all their tasks, and their anonymous volumes with them.
+/// Returns the old state of the services whose tasks end, and their anonymous volumes with them.
 fn replaced<'a>(review: &'a DataReview<'_>) -> impl Iterator<Item = &'a Service> {
     let is_replaced = |old: &Service| {
         let new = review.after.service(&old.id);
-        new.is_none_or(|new| new.revision != old.revision || new.spec.mode.replicas() == Some(0))
+        let is_ended = |task: &Arc<Task>| {
+            let nodes = task
+                .node
+                .as_ref()
+                .and_then(|id| review.before.node(id).zip(review.after.node(id)));
+            review
+                .after
+                .task(&task.id)
+                .is_some_and(|next| next.dismissed && !task.dismissed)
+                || nodes.is_some_and(|(was, is)| {
+                    was.spec != is.spec
+                        && drains::displaced(review.after, was, is).any(|other| other.id == task.id)
+                })
+        };
+        new.is_none_or(|new| {
+            new.removal.is_some() || new.revision != old.revision || new.spec.mode.replicas() == Some(0)
+        }) || review.before.tasks_of_service(&old.id).any(is_ended)
     };
-    old_services(review).into_iter().filter(move |service| {
+    review.old_services.iter().copied().filter(move |service| {
         !service.spec.mode.is_job()
             && !anonymous::are_kept(review.before, service, &Slot::Replica(1))
             && (is_replaced(service)

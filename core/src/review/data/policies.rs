@@ -10,7 +10,7 @@ use crate::{
     model::{
         BackupHooks, BackupPolicy, DataName, HostPath, Service, Slot, StackSpec, VolumeDriver, templates,
     },
-    review::{Finding, FindingCode},
+    review::{Finding, FindingCode, Intent},
     store::StoreView,
 };
 use std::collections::BTreeSet;
@@ -105,7 +105,7 @@ pub(super) fn of_review(review: &DataReview<'_>, survey: &Survey) -> Vec<Finding
             FindingCode::NotBackedUp.about(&service.spec.name, message)
         }));
     }
-    if review.is_deploy {
+    if matches!(review.intent, Intent::Deploy { .. } | Intent::RollBackStack(_)) && !review.lacks_services() {
         let has_anonymous = |service: &&&Service| {
             !super::anonymous::paths(service, survey).is_empty()
                 || !anonymous::of_service(view, service).is_empty()

@@ -15,6 +15,7 @@ use crate::{
         },
     },
     model::{Availability, DataName, HostPath, MountSource, Node, Service, Slot, constraint},
+    request::advice::Advice,
     review::{Finding, FindingCode},
     store::StoreView,
 };
@@ -95,17 +96,21 @@ fn unreachable_in_slot(view: &StoreView, service: &Service, slot: Slot) -> Optio
             let copies = replicas::copies(view, service, &first);
             let remedy = match copies.iter().find(|other| is_allowed(other, spec)) {
                 Some(kept) => replicas::describe_joining(service, &first, node, kept),
-                None => format!("use `shoal volume move {first}`"),
+                None => match (Advice::MoveVolume { name: &first, from: node, to: None }).plan(view) {
+                    Ok(command) => format!("use `{command}`"),
+                    Err(refusal) => refusal.message,
+                },
             };
             return Some(format!(
                 "{name} mounts {first} on node {here}, which its constraints exclude, so its task waits; {remedy}"
             ));
         }
         let elsewhere = |data| creation::meant_copy(view, service, &slot, spec, node, data);
-        let (second, there) = names.iter().find_map(|data| Some((data, elsewhere(data)?.name())))?;
+        let (second, there) = names.iter().find_map(|data| Some((data, elsewhere(data)?)))?;
+        let advice = Advice::MoveVolume { name: second, from: there, to: Some(node) }.offer(view, "; use ", "");
         Some(format!(
-            "{name} mounts {first} on node {here} and {second} on node {there}, so its tasks wait until both are on one node; use \
-             `shoal volume --node {there} move {second} --to {here}`"
+            "{name} mounts {first} on node {here} and {second} on node {}, so its tasks wait until both are on one node{advice}",
+            there.name()
         ))
     });
     obstacles.collect::<Option<Vec<_>>>()?.into_iter().next()

@@ -126,12 +126,7 @@ fn every_way_to_grow_is_refused_to_an_operator_and_warns_an_administrator() {
             as_operator(&mut world, request.clone()),
             "quota of stack shop for memory: 2GiB in use",
         );
-        let (Response::Service { findings, .. }
-        | Response::Stack { findings, .. }
-        | Response::Scaled { findings, .. }) = world.request(&request).unwrap()
-        else {
-            panic!("{request:?}");
-        };
+        let findings = world.findings(&request);
         assert!(
             findings
                 .iter()

@@ -15,10 +15,7 @@ pub(crate) fn check(
     request: &Request,
     response: &Response,
 ) -> Result<(), String> {
-    let Response::Stack {
-        changes, findings, ..
-    } = response
-    else {
+    let Response::Stack { changes, .. } = response else {
         return Ok(());
     };
     let listed = changes.iter().filter(|it| it.action != StackAction::Keep);
@@ -40,25 +37,32 @@ pub(crate) fn check(
         wall: WallTime(0),
         version: after.version(),
     };
-    let gated = Request::Gated {
-        gate: Gate {
-            client_format: None,
-            refuses: Some(Level::Loss),
+    let mut plan_behind = |refuses| {
+        let gate = Gate {
+            refuses,
             ..Gate::default()
-        },
-        request: Box::new(request.clone()),
+        };
+        let gated = Request::Gated {
+            gate,
+            request: Box::new(request.clone()),
+        };
+        request::plan(before, &gated, &mut context).map(|(_, plan)| plan.into_parts())
     };
-    let has_loss = findings.iter().any(|finding| finding.code.level() == Level::Loss);
-    if has_loss && request::plan(before, &gated, &mut context).is_ok() {
-        return Err(format!("a gate admits a deploy with the findings {findings:?}"));
+    let (plan, review) = plan_behind(None)
+        .map_err(|refusal| format!("the plan of a stored deploy is refused: {refusal:?}"))?;
+    let has_loss = review.findings.iter().any(|finding| finding.level == Level::Loss);
+    if plan_behind(Some(Level::Loss)).is_ok() == has_loss {
+        return Err(format!(
+            "a gate disagrees with the findings {:?}",
+            review.findings
+        ));
     }
-    let request = if has_loss { request } else { &gated };
-    let plan = request::plan(before, request, &mut context).map(|(_, plan)| lines(&plan));
-    if plan == Ok(lines(response)) {
+    if lines(&plan) == lines(response) {
         Ok(())
     } else {
         Err(format!(
-            "the plan was {plan:?}, but the deploy did {:?}",
+            "the plan was {:?}, but the deploy did {:?}",
+            lines(&plan),
             lines(response)
         ))
     }
@@ -90,7 +94,6 @@ fn lines(response: &Response) -> Vec<(String, StackAction, Vec<String>)> {
         networks,
         changes,
         settings,
-        findings,
         ..
     } = response
     else {
@@ -101,10 +104,5 @@ fn lines(response: &Response) -> Vec<(String, StackAction, Vec<String>)> {
         .chain(networks.iter().map(|it| (&it.network, it.action, &it.details)))
         .chain(settings.iter().map(|it| (&it.subject, it.action, &it.details)));
     all.map(|(name, action, details)| (name.clone(), action, details.clone()))
-        .chain(
-            findings
-                .iter()
-                .map(|finding| (finding.message.clone(), StackAction::Keep, Vec::new())),
-        )
         .collect()
 }

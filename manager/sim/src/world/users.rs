@@ -8,7 +8,10 @@ use crate::{
     network::{Endpoint, MS},
     promises,
 };
-use shoal_core::{model::Timestamp, request::Response};
+use shoal_core::{
+    model::Timestamp,
+    request::{Request, Response, ordered},
+};
 use shoal_machine::ProposeError;
 
 /// A user retries after this long without a reply.
@@ -68,7 +71,7 @@ impl World {
         }
     }
 
-    /// Takes one step of the leader's work on volumes.
+    /// Takes one step of the leader's work on ordered changes or on volumes.
     fn run_chore(&mut self) {
         let Some(leader) = self
             .established_leader()
@@ -77,6 +80,9 @@ impl World {
             return;
         };
         let view = &self.history.view;
+        if ordered::is_due(view) && self.rng.chance(500) {
+            return self.users[VOLUME_RUNNER].queue(Some(Request::ContinueChanges));
+        }
         let workers = &mut self.workers;
         let mut run = |node: &_, action| {
             self.worker_of

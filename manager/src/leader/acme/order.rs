@@ -104,7 +104,7 @@ impl Issuer {
 
     pub(super) async fn propose(&self, change: RoutingChange) -> Result<(), WriteError> {
         self.handle
-            .propose(Request::ChangeRouting(change), None)
+            .propose_unattended(Request::ChangeRouting(change), None)
             .await
             .map(drop)
     }

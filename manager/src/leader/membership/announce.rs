@@ -111,7 +111,7 @@ impl Announcer {
                 manager,
                 key_digest: self.key_digest,
             };
-            let written = self.handle.propose(announce, None).await;
+            let written = self.handle.propose_unattended(announce, None).await;
             return written.map(drop).map_err(|error| error.to_string());
         }
         let mut others = self.addresses.all();

@@ -2,8 +2,9 @@
 //!
 //! A certificate is never returned without being recorded, except while the managers are being upgraded.
 
-use super::{CaService, identity_error_status, write_error_status};
+use super::{CaService, identity_error_status};
 use crate::access::{Caller, Peer};
+use crate::services::author::Author;
 use shoal_api::{
     identity::{Identity, Principal, Validity, client_name, key_digest},
     v1,
@@ -20,6 +21,7 @@ const DEFAULT_USER: &str = "admin";
 impl CaService {
     pub(super) async fn issue_client(
         &self,
+        author: &Author,
         cluster: &ClusterId,
         request: &v1::IssueAdminRequest,
         issued_by: String,
@@ -41,10 +43,9 @@ impl CaService {
                 parent: None,
             },
         };
-        self.handle
-            .propose(Write::ChangeUser(change), None)
-            .await
-            .map_err(write_error_status)?;
+        author
+            .propose(&self.handle, Write::ChangeUser(change), None)
+            .await?;
         tracing::info!(user = name, issued_by, "client certificate issued");
         Ok(certificate)
     }

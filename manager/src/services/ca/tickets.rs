@@ -2,6 +2,7 @@
 
 use super::{CaService, authority_error_status, identity_error_status, wrong_token};
 use crate::driver::wall_now;
+use crate::services::author::Author;
 use shoal_api::{
     convert::Malformed,
     identity::{JoinToken, UserToken, key_digest, new_secret},
@@ -16,6 +17,7 @@ use tonic::Status;
 impl CaService {
     pub(super) async fn create_ticket(
         &self,
+        author: &Author,
         request: v1::CreateJoinTokenRequest,
     ) -> Result<v1::CreateJoinTokenResponse, Status> {
         if request.lifetime_ns == 0 {
@@ -31,7 +33,8 @@ impl CaService {
             is_single_use: request.single_use,
             used_by: None,
         };
-        self.change_trust(TrustChange::AddTicket(ticket), None).await?;
+        self.change_trust(author, TrustChange::AddTicket(ticket), None)
+            .await?;
         let (_, roots) = self.authority.cluster().map_err(authority_error_status)?;
         let token = JoinToken::new(&roots, &secret).map_err(identity_error_status)?;
         Ok(v1::CreateJoinTokenResponse {

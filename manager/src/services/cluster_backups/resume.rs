@@ -3,10 +3,8 @@
 //! Tasks that the restored state does not have are stopped first. The planner does not know them, so it would start
 //! their replacements while they still use their volumes.
 
-use crate::{
-    routing::NodeRouter,
-    services::{volumes::VolumesService, write_error_status},
-};
+use crate::services::author::Author;
+use crate::{routing::NodeRouter, services::volumes::VolumesService};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use shoal_api::{
     convert::{Details, error_details, status},
@@ -33,6 +31,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_LISTED: usize = 1000;
 
 pub(super) async fn resume(
+    author: &Author,
     volumes: &VolumesService,
     nodes: &NodeRouter,
     request: &v1::ResumeClusterRequest,
@@ -48,10 +47,10 @@ pub(super) async fn resume(
     let reported = list_tasks(&view, nodes).await?;
     let found = differences(&view, &reported);
     if !request.dry_run {
-        record_later_backups(volumes).await?;
+        record_later_backups(author, volumes).await?;
         stop_surplus_tasks(&view, nodes, reported).await?;
-        let resumed = handle.propose(Request::ResumeCluster, None).await;
-        resumed.map_err(write_error_status)?;
+        let resumed = author.propose(handle, Request::ResumeCluster, None).await;
+        resumed?;
         tracing::info!("the restored cluster was resumed");
     }
     Ok(v1::ResumeClusterResponse {
@@ -63,7 +62,7 @@ pub(super) async fn resume(
 }
 
 /// Records the backups that the restored state does not know. Without that, their volumes' tasks would start empty.
-async fn record_later_backups(volumes: &VolumesService) -> Result<(), Status> {
+async fn record_later_backups(author: &Author, volumes: &VolumesService) -> Result<(), Status> {
     let stores = Vec::from_iter(volumes.handle.view().backup_stores().cloned());
     for store in stores {
         let listed = volumes.stored_volumes(&store).await.map_err(|error| {
@@ -86,6 +85,7 @@ async fn record_later_backups(volumes: &VolumesService) -> Result<(), Status> {
         for batch in Vec::from_iter(newest).chunks(BATCH_OBJECTS) {
             volumes
                 .write(
+                    author,
                     Request::ChangeVolumes(VolumeChange::RecordStored(batch.to_vec())),
                     "",
                 )

@@ -2,53 +2,56 @@
 
 use super::{
     ControlService, images, refusal_status,
-    survey::SurveyOptions,
-    write::{Attempt, parse_request_id, parse_spec, unexpected_response},
+    write::{parse_spec, unexpected_response},
 };
-use crate::{access::CallScope, leader::mirrors::MirrorRunner, services::host_paths::HostPathsService};
+use crate::{
+    access::CallScope,
+    leader::mirrors::MirrorRunner,
+    services::{
+        author::{Author, Written},
+        survey::SurveyOptions,
+    },
+};
 use shoal_api::{identity::new_secret, v1};
 use shoal_core::{
-    data::{host_paths, volumes::policy},
+    data::volumes::policy,
     model::{IdGen, StackSpec},
     request::{self, DeployOptions, Request, Response},
-    review::{Finding, FindingCode, Gate, data::DataReview},
-    store::{Change, StoreView, resolve, stack_history},
+    review::{Finding, FindingCode, Gate},
+    store::{resolve, stack_history},
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 use tonic::Status;
 
 /// A deploy or rollback, with the options of its call.
 pub(super) struct StackWrite {
+    pub(super) author: Author,
     pub(super) request: Request,
     /// The stack's name or id.
     pub(super) reference: String,
-    pub(super) is_plan: bool,
     pub(super) request_id: String,
-    pub(super) attempt: Attempt,
-    pub(super) gate: Gate,
     pub(super) survey: SurveyOptions,
-    /// The volumes that must exist. The store does not keep them until an upgrade is finalised.
-    pub(super) external_volumes: BTreeSet<String>,
 }
 
-/// Maximum number of skipped services, and of generated secrets. It is more than a stack can have.
+/// Maximum number of the services, volumes or secrets that a request lists. It is more than a stack can have.
 const MAX_NAMES: usize = 10_000;
+
+pub(super) fn check_count(count: usize, names: &str) -> Result<(), Status> {
+    if count > MAX_NAMES {
+        return Err(Status::invalid_argument(format!(
+            "expected at most {MAX_NAMES} {names}"
+        )));
+    }
+    Ok(())
+}
 
 /// Reads the options of a deploy, and generates the contents of its secrets.
 fn deploy_options(message: &v1::DeployStackRequest) -> Result<DeployOptions, Status> {
-    if message
+    let count = message
         .skipped_services
         .len()
-        .max(message.generated_secrets.len())
-        > MAX_NAMES
-    {
-        return Err(Status::invalid_argument(format!(
-            "expected at most {MAX_NAMES} skipped services and generated secrets"
-        )));
-    }
+        .max(message.generated_secrets.len());
+    check_count(count, "skipped services and generated secrets")?;
     let generate = |name: &String| {
         (
             name.clone(),
@@ -62,16 +65,17 @@ fn deploy_options(message: &v1::DeployStackRequest) -> Result<DeployOptions, Sta
         starts_ended: message.start_ended,
         stop_grace: message.stop_grace_ns.map(Duration::from_nanos),
         generated: message.generated_secrets.iter().map(generate).collect(),
+        project: message.project.clone().map(TryInto::try_into).transpose()?,
     })
 }
 
 impl ControlService {
     pub(super) async fn deploy(
         &self,
-        scope: &CallScope,
+        author: &Author,
         mut message: v1::DeployStackRequest,
-        attempt: Attempt,
     ) -> Result<v1::DeployStackResponse, Status> {
+        let scope = &author.scope;
         let mut spec: StackSpec = parse_spec(message.spec.take())?;
         images::check_limits(request::limits::stack(&spec))?;
         let options = deploy_options(&message)?;
@@ -90,7 +94,12 @@ impl ControlService {
             nodes: self.nodes.clone(),
         };
         let write = StackWrite {
-            external_volumes: spec.external_volumes.clone(),
+            survey: SurveyOptions {
+                is_plan: message.plan,
+                project_paths: message.project_paths,
+                may_query_registries: !message.no_resolve_image,
+                external_volumes: spec.external_volumes.clone(),
+            },
             request: runner
                 .declare(
                     scope.write(Request::DeployProject { spec, options }),
@@ -99,17 +108,11 @@ impl ControlService {
                 )
                 .await,
             reference: name.clone(),
-            is_plan: message.plan,
             request_id: message.request_id,
-            attempt,
-            gate: Gate {
+            author: author.with_gate(Gate {
                 client_format: Some(message.known_format),
                 ..message.gate.unwrap_or_default().try_into()?
-            },
-            survey: SurveyOptions {
-                project_paths: message.project_paths,
-                may_query_registries: !message.no_resolve_image,
-            },
+            }),
         };
         let mut response = Box::pin(self.change_stack(write)).await?;
         if response.settings.is_empty() {
@@ -165,7 +168,7 @@ impl ControlService {
             return Ok(());
         }
         self.images
-            .pin_stack(spec, !message.resolve_changed_images)
+            .pin_stack(spec, !message.resolve_changed_images, &message.logins)
             .await?;
         for container in spec
             .services
@@ -181,68 +184,40 @@ impl ControlService {
 
     /// Reviews the request and, unless it is a plan or its gate refuses it, carries it out.
     pub(super) async fn change_stack(&self, write: StackWrite) -> Result<v1::DeployStackResponse, Status> {
-        let before = self.handle.view();
-        let is_applied =
-            parse_request_id(&write.request_id)?.is_some_and(|id| before.request_outcome(&id).is_some());
-        let mut surveyed = Vec::new();
-        match self.plan(&before, &write.request) {
-            Ok((changes, response)) if write.is_plan || !is_applied => {
-                let Response::Stack { id, .. } = &response else {
-                    return Err(unexpected_response(&response));
-                };
-                let after = with_changes(&before, changes);
-                if let Some(review) = DataReview::of_stack(&before, &after, id) {
-                    let survey = self.survey(&review, write.survey).await;
-                    review
-                        .check_external(&write.external_volumes, &survey)
-                        .map_err(refusal_status)?;
-                    surveyed = review.findings(&survey);
-                }
-                if write.is_plan {
-                    // In a dry run, a new stack has no id yet.
-                    return Ok(v1::DeployStackResponse {
-                        id: String::new(),
-                        ..self.stack_response(response, surveyed)?
-                    });
-                }
-                write.gate.check(&surveyed).map_err(refusal_status)?;
-                let paths = HostPathsService::new(self.handle.clone(), self.nodes.clone());
-                paths
-                    .refresh_everywhere(host_paths::of_followers(&after, id))
-                    .await;
-            }
-            Err(rejection) if write.is_plan => return Err(refusal_status(rejection)),
-            // The proposal has the outcome: it also sees the entries in flight, and the requests that have taken effect.
-            Ok(_) | Err(_) => {}
-        }
-        let is_gated = write.gate.refuses.is_some();
-        let request = Request::Gated {
-            gate: write.gate,
-            request: Box::new(write.request),
-        };
-        let response = self
-            .propose_if_changed(request, &write.request_id, write.attempt)
+        let StackWrite {
+            author,
+            request,
+            reference,
+            request_id,
+            survey,
+        } = write;
+        let written = self
+            .surveyor
+            .write_with(&author, request, &request_id, &survey)
             .await?;
-        match &response {
-            Response::Stack { changes, .. } if !changes.is_empty() => self.stack_response(response, surveyed),
+        match &written.response {
+            // In a dry run, a new stack has no id yet.
+            _ if survey.is_plan => Ok(v1::DeployStackResponse {
+                id: String::new(),
+                ..self.stack_response(written)?
+            }),
+            Response::Stack { changes, .. } if !changes.is_empty() => self.stack_response(written),
             Response::Stack { id, .. } if self.handle.view().services_of_stack(id).next().is_none() => {
-                self.stack_response(response, surveyed)
+                self.stack_response(written)
             }
-            _ => self.retry_response(&write.reference, is_gated),
+            _ => self.retry_response(&reference, author.gate.refuses.is_some()),
         }
     }
 
     fn stack_response(
         &self,
-        response: Response,
-        surveyed: Vec<Finding>,
+        Written { response, findings }: Written,
     ) -> Result<v1::DeployStackResponse, Status> {
         let Response::Stack {
             id,
             networks,
             changes,
             settings,
-            findings,
         } = response
         else {
             return Err(unexpected_response(&response));
@@ -252,7 +227,7 @@ impl ControlService {
             changes: changes.into_iter().map(Into::into).collect(),
             networks: networks.into_iter().map(Into::into).collect(),
             settings: settings.into_iter().map(Into::into).collect(),
-            ..self.with_findings([findings, surveyed].concat())
+            ..self.with_findings(findings)
         })
     }
 
@@ -289,19 +264,9 @@ impl ControlService {
             warnings: Finding::messages(findings.clone()),
             review: Some(v1::Review {
                 findings: findings.into_iter().map(Into::into).collect(),
+                ..v1::Review::default()
             }),
             ..Default::default()
         }
     }
-}
-
-fn with_changes(view: &StoreView, changes: Vec<Change>) -> StoreView {
-    let mut view = view.clone();
-    for change in changes {
-        match change {
-            Change::Put(object) => view.put(object),
-            Change::Delete(key) => drop(view.delete(&key)),
-        }
-    }
-    view
 }

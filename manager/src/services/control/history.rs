@@ -2,21 +2,20 @@
 //!
 //! A rollback resolves no tag, because a revision records the digest that its tasks ran.
 
-use super::{
-    ControlService,
-    deploy::StackWrite,
-    refusal_status,
-    survey::SurveyOptions,
-    write::{Attempt, unexpected_response},
+use super::{ControlService, deploy::StackWrite, refusal_status, write::unexpected_response};
+use crate::{
+    access::CallScope,
+    services::{
+        author::{Author, dry_run},
+        survey::SurveyOptions,
+    },
 };
-use crate::access::CallScope;
 use shoal_api::v1;
 use shoal_core::{
     model::{Revision, Version},
     plan::dispatcher::Position,
     report::differences,
     request::{Request, Response, UpdateTarget},
-    review::Finding,
     store::{resolve, stack_history},
 };
 use std::sync::Arc;
@@ -25,13 +24,13 @@ use tonic::Status;
 impl ControlService {
     pub(super) async fn roll_back(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::RollbackServiceRequest,
     ) -> Result<v1::RollbackServiceResponse, Status> {
         let reference = message.reference;
         let version = Version(message.version);
         let to = message.to;
-        let request = scope.write(if message.previous_spec {
+        let request = if message.previous_spec {
             Request::RestorePreviousSpec { reference, version }
         } else {
             Request::RollbackService {
@@ -39,33 +38,27 @@ impl ControlService {
                 version,
                 to,
             }
-        });
-        self.check_rollback_images(&request).await?;
-        let before = self.handle.view();
-        let (id, warnings) = match self.propose(request, &message.request_id).await? {
-            Response::Service { id, findings } => (
-                id.to_string(),
-                [
-                    Finding::messages(findings),
-                    self.review_services(&before, &[id]).await,
-                ]
-                .concat(),
-            ),
+        };
+        self.check_rollback_images(&author.scope.write(request.clone()))
+            .await?;
+        let written = self.surveyor.write(author, request, &message.request_id).await?;
+        let id = match &written.response {
+            Response::Service { id } => id.to_string(),
             // A retried request that had already taken effect.
-            Response::Done => (String::new(), Vec::new()),
-            other => return Err(unexpected_response(&other)),
+            Response::Done => String::new(),
+            other => return Err(unexpected_response(other)),
         };
         Ok(v1::RollbackServiceResponse {
             position: self.position(),
             id,
-            warnings,
+            warnings: written.warnings(),
         })
     }
 
     /// Refuses a rollback whose images are unavailable, before it stops any task.
     async fn check_rollback_images(&self, request: &Request) -> Result<(), Status> {
-        match self.plan(&self.handle.view(), request) {
-            Ok((changes, _)) => self.images.check_rollback(&changes).await,
+        match dry_run(&self.handle.view(), request.clone()) {
+            Ok(plan) => self.images.check_rollback(&plan.changes).await,
             // The proposal reports the rejection, unless it is the retry of a request that took effect.
             Err(_) => Ok(()),
         }
@@ -95,10 +88,10 @@ impl ControlService {
 
     pub(super) async fn roll_back_stack(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::RollbackStackRequest,
     ) -> Result<v1::DeployStackResponse, Status> {
-        let request = scope.write(Request::RollbackStack {
+        let request = author.scope.write(Request::RollbackStack {
             reference: message.reference.clone(),
             to: message.to,
             prune: message.prune,
@@ -107,12 +100,12 @@ impl ControlService {
         let write = StackWrite {
             request,
             reference: message.reference,
-            is_plan: message.plan,
             request_id: message.request_id,
-            attempt: Attempt::Unknown,
-            gate: message.gate.unwrap_or_default().try_into()?,
-            survey: SurveyOptions::default(),
-            external_volumes: Default::default(),
+            author: author.with_gate(message.gate.unwrap_or_default().try_into()?),
+            survey: SurveyOptions {
+                is_plan: message.plan,
+                ..SurveyOptions::default()
+            },
         };
         Box::pin(self.change_stack(write)).await
     }
@@ -147,6 +140,7 @@ impl ControlService {
 
     pub(super) async fn pause(
         &self,
+        author: &Author,
         scope: &CallScope,
         message: v1::PauseUpdateRequest,
     ) -> Result<v1::PauseUpdateResponse, Status> {
@@ -160,7 +154,7 @@ impl ControlService {
             resume: message.resume,
         });
         self.check_rollback_images(&request).await?;
-        self.propose(request, &message.request_id).await?;
+        self.propose(author, request, &message.request_id).await?;
         let view = scope.view(self.handle.view());
         let services = target.services(&view).map_err(refusal_status)?;
         Ok(v1::PauseUpdateResponse {

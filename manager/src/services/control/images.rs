@@ -11,9 +11,9 @@ use crate::{
 use futures::stream::{self, StreamExt, TryStreamExt};
 use shoal_api::{
     convert::{Details, status},
-    v1::{ErrorCode, ImageInspectRequest},
+    v1::{ErrorCode, ImageInspectRequest, RegistryLogin},
 };
-use shoal_core::store::registry::ImageUser;
+use shoal_core::store::registry::{ImageUser, image_registry};
 use shoal_core::{
     model::{NodeId, ServiceSpec, StackSpec, TaskSpec, project_digest},
     request::{
@@ -157,7 +157,13 @@ impl ImagePinner {
     }
 
     /// Pins all images of a stack, or only those without a digest. Each reference is resolved once.
-    pub(super) async fn pin_stack(&self, stack: &mut StackSpec, all: bool) -> Result<(), Status> {
+    /// A registry that `logins` has is asked with that login instead of the stored ones.
+    pub(super) async fn pin_stack(
+        &self,
+        stack: &mut StackSpec,
+        all: bool,
+        logins: &[RegistryLogin],
+    ) -> Result<(), Status> {
         let needs_pin = |digest: Option<&String>| all || digest.is_none();
         let mut references = BTreeMap::new();
         for (name, service) in &mut stack.services {
@@ -186,7 +192,14 @@ impl ImagePinner {
                     service: &service,
                     stack: Some(stack_name),
                 };
-                Ok::<_, Status>((image.clone(), self.find(user, &image, &field).await?))
+                let found = match logins
+                    .iter()
+                    .find(|login| login.registry == image_registry(&image))
+                {
+                    Some(login) => self.find_with(Some(&login.credential), &image, &field).await,
+                    None => self.find(user, &image, &field).await,
+                };
+                Ok::<_, Status>((image.clone(), found?))
             })
             .buffer_unordered(RESOLVE_CONCURRENCY)
             .try_collect()
@@ -215,7 +228,7 @@ impl ImagePinner {
     }
 
     /// Returns the `VOLUME` paths of an image, from this node, another node or the registry.
-    pub(super) async fn volumes(
+    pub(in crate::services) async fn volumes(
         &self,
         nodes: &NodeRouter,
         reference: &str,

@@ -8,6 +8,7 @@ use super::{
     write::{parse_spec, unexpected_response},
 };
 use crate::access::CallScope;
+use crate::services::author::Author;
 use shoal_api::v1;
 use shoal_core::{
     model::{Network, NetworkId, NodeId, Service, StackId, Task, containers},
@@ -135,13 +136,17 @@ impl ControlService {
 
     pub(super) async fn add_network(
         &self,
+        author: &Author,
         scope: &CallScope,
         message: v1::CreateNetworkRequest,
     ) -> Result<v1::CreateNetworkResponse, Status> {
         let request = Request::CreateNetwork {
             spec: parse_spec(message.spec)?,
         };
-        match self.propose(scope.write(request), &message.request_id).await? {
+        match self
+            .propose(author, scope.write(request), &message.request_id)
+            .await?
+        {
             Response::Network { id, warnings } => Ok(v1::CreateNetworkResponse {
                 id: id.to_string(),
                 position: self.position(),
@@ -153,6 +158,7 @@ impl ControlService {
 
     pub(super) async fn delete_network(
         &self,
+        author: &Author,
         scope: &CallScope,
         node: &NodeId,
         message: v1::RemoveNetworkRequest,
@@ -163,7 +169,10 @@ impl ControlService {
         let request = Request::RemoveNetwork {
             reference: found.map_or(message.reference, |network| network.id.to_string()),
         };
-        let id = match self.propose(scope.write(request), &message.request_id).await? {
+        let id = match self
+            .propose(author, scope.write(request), &message.request_id)
+            .await?
+        {
             Response::Network { id, .. } => id.to_string(),
             Response::Done => String::new(),
             other => return Err(unexpected_response(&other)),

@@ -7,6 +7,7 @@ use super::{
     ControlService, node_reference, refusal_status,
     write::{parse_spec, unexpected_response},
 };
+use crate::services::author::Author;
 use crate::{
     driver::WriteError, leader::membership::check_quorum_after_removal, services::write_error_status,
 };
@@ -14,7 +15,6 @@ use shoal_api::{convert::Malformed, identity::JoinToken, v1};
 use shoal_core::{
     model::{NodeId, NodeSpec, Role, Version},
     request::{Request, Response},
-    review::data::of_node_removal,
     store::resolve,
 };
 use shoal_machine::{MemberChange, ProposeError};
@@ -23,6 +23,7 @@ use tonic::Status;
 impl ControlService {
     pub(super) async fn change_node(
         &self,
+        author: &Author,
         message: v1::UpdateNodeRequest,
         receiving: &NodeId,
     ) -> Result<v1::UpdateNodeResponse, Status> {
@@ -42,7 +43,7 @@ impl ControlService {
             version: Version(message.version),
             spec,
         };
-        self.propose(request, &message.request_id).await?;
+        let written = self.surveyor.write(author, request, &message.request_id).await?;
         if let Some(raft_id) = demoted
             && message.force
         {
@@ -50,11 +51,13 @@ impl ControlService {
         }
         Ok(v1::UpdateNodeResponse {
             position: self.position(),
+            warnings: written.warnings(),
         })
     }
 
     pub(super) async fn delete_node(
         &self,
+        author: &Author,
         message: v1::RemoveNodeRequest,
         receiving: &NodeId,
     ) -> Result<v1::RemoveNodeResponse, Status> {
@@ -67,11 +70,10 @@ impl ControlService {
         {
             self.remove_member(raft_id).await?;
         }
-        let view = self.handle.view();
-        let node = resolve::node(&view, &reference);
-        let warnings = node.map(|node| of_node_removal(&view, node)).unwrap_or_default();
         let request = Request::RemoveNode { reference, force };
-        let id = match self.propose(request, &message.request_id).await? {
+        let written = self.surveyor.write(author, request, &message.request_id).await?;
+        let warnings = written.warnings();
+        let id = match written.response {
             Response::Node { id } => id.to_string(),
             Response::Done => String::new(),
             other => return Err(unexpected_response(&other)),
@@ -135,6 +137,7 @@ impl ControlService {
 
     pub(super) async fn rotate_token(
         &self,
+        author: &Author,
         message: v1::RotateJoinTokenRequest,
     ) -> Result<v1::RotateJoinTokenResponse, Status> {
         let role = match message.role() {
@@ -142,7 +145,7 @@ impl ControlService {
             v1::Role::Manager => Role::Manager,
             v1::Role::Unspecified => return Err(Malformed::new("role", "expected worker or manager").into()),
         };
-        self.propose(Request::RotateJoinToken { role }, &message.request_id)
+        self.propose(author, Request::RotateJoinToken { role }, &message.request_id)
             .await?;
         let view = self.handle.view();
         let status = view.cluster().map(|cluster| &cluster.status);

@@ -2,6 +2,7 @@
 
 use super::ControlService;
 use crate::access::CallScope;
+use crate::services::author::Author;
 use shoal_api::v1;
 use shoal_core::{plan::quota::Resource, report::problems, request::Request};
 use tonic::Status;
@@ -9,13 +10,14 @@ use tonic::Status;
 impl ControlService {
     pub(super) async fn store_quota(
         &self,
+        author: &Author,
         message: v1::SetQuotaRequest,
     ) -> Result<v1::SetQuotaResponse, Status> {
         let request = Request::ChangeQuota {
             stack: message.stack.clone(),
             change: Some(message.quota.unwrap_or_default().into()),
         };
-        self.propose(request, &message.request_id).await?;
+        self.propose(author, request, &message.request_id).await?;
         let problems = problems::of_quota(&self.handle.view(), &message.stack);
         Ok(v1::SetQuotaResponse {
             warnings: problems.into_iter().map(|problem| problem.cause).collect(),
@@ -24,13 +26,14 @@ impl ControlService {
 
     pub(super) async fn delete_quota(
         &self,
+        author: &Author,
         message: v1::RemoveQuotaRequest,
     ) -> Result<v1::RemoveQuotaResponse, Status> {
         let request = Request::ChangeQuota {
             stack: message.stack,
             change: None,
         };
-        self.propose(request, &message.request_id).await?;
+        self.propose(author, request, &message.request_id).await?;
         Ok(v1::RemoveQuotaResponse {})
     }
 

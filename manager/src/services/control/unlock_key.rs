@@ -3,6 +3,7 @@
 //! This is the only client response that contains the key; `redact_cluster` removes it from all others.
 
 use super::ControlService;
+use crate::services::author::Author;
 use shoal_api::v1;
 use shoal_core::request::Request;
 use tonic::Status;
@@ -20,9 +21,10 @@ impl ControlService {
 
     pub(super) async fn replace_unlock_key(
         &self,
+        author: &Author,
         message: v1::RotateUnlockKeyRequest,
     ) -> Result<v1::RotateUnlockKeyResponse, Status> {
-        self.propose(Request::RotateUnlockKey, &message.request_id)
+        self.propose(author, Request::RotateUnlockKey, &message.request_id)
             .await?;
         Ok(v1::RotateUnlockKeyResponse {})
     }

@@ -1,6 +1,7 @@
 //! Describes and finalises the upgrade of a cluster.
 
 use super::ControlService;
+use crate::services::author::Author;
 use shoal_api::v1;
 use shoal_core::{data::volumes::anonymous, store::format};
 use shoal_core::{
@@ -31,10 +32,11 @@ impl ControlService {
 
     pub(super) async fn finalize(
         &self,
+        author: &Author,
         message: v1::FinalizeUpgradeRequest,
     ) -> Result<v1::FinalizeUpgradeResponse, Status> {
         let before = self.handle.view();
-        self.propose(Request::FinalizeUpgrade, &message.request_id)
+        self.propose(author, Request::FinalizeUpgrade, &message.request_id)
             .await?;
         let mut response = v1::FinalizeUpgradeResponse {
             previous_entry_format: before.version(),

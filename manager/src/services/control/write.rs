@@ -3,19 +3,22 @@
 //! A retry of a write that took effect gets the recorded outcome: the created object, or `Done`. The rest of
 //! such a response comes from the current state.
 
-use super::{ControlService, images, refusal_status, write_error_status};
-use crate::access::{CallScope, Caller, Peer};
-use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
+use super::{ControlService, images, refusal_status};
+use crate::{
+    access::{Caller, Peer},
+    services::{author::Author, survey::SurveyOptions},
+};
+use shoal_api::{convert::Malformed, v1};
 use shoal_core::{
     data::trash,
-    model::{ClusterSpec, IdGen, RequestId, ServiceSpec, StackSpec, Version},
-    plan::{allocator::TableProgress, dispatcher::Position},
+    model::{ClusterSpec, RequestId, ServiceSpec, StackSpec, Version},
+    plan::dispatcher::Position,
     request::{
-        self, Request, RequestContext, Response,
+        self, DownOptions, Request, Response,
         rejection::{Rejection, RejectionCode},
     },
-    review::{self, Finding, Gate},
-    store::{Change, StoreView, format, resolve},
+    review::{self, Gate},
+    store::resolve,
 };
 use tonic::Status;
 
@@ -35,24 +38,6 @@ pub(in crate::services) fn parse_request_id(text: &str) -> Result<Option<Request
     match text.parse() {
         Ok(id) => Ok(Some(id)),
         Err(error) => Err(Malformed::new("request_id", error).into()),
-    }
-}
-
-/// Whether a write may have been attempted before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Attempt {
-    First,
-    /// An earlier attempt may still arrive.
-    Unknown,
-}
-
-impl Attempt {
-    pub(super) fn from_request<T>(request: &tonic::Request<T>) -> Self {
-        if request.metadata().contains_key(FIRST_TRY) {
-            Self::First
-        } else {
-            Self::Unknown
-        }
     }
 }
 
@@ -76,31 +61,13 @@ pub(in crate::services) fn unexpected_response(response: &Response) -> Status {
 }
 
 impl ControlService {
-    pub(super) async fn propose(&self, request: Request, id: &str) -> Result<Response, Status> {
-        self.handle
-            .propose(request, parse_request_id(id)?)
-            .await
-            .map_err(write_error_status)
-    }
-
-    /// Like `propose`, but a write that changes nothing is served like a read, without a log entry.
-    ///
-    /// This applies only to a first attempt. Otherwise the entry is needed to record the request id; without
-    /// it, an earlier attempt could take effect after this response and undo the changes of others.
-    pub(super) async fn propose_if_changed(
+    pub(super) async fn propose(
         &self,
+        author: &Author,
         request: Request,
         id: &str,
-        attempt: Attempt,
     ) -> Result<Response, Status> {
-        if attempt == Attempt::First
-            && let Ok(view) = self.handle.read_index().await
-            && let Ok((changes, response)) = self.plan(&view, &request)
-            && changes.is_empty()
-        {
-            return Ok(response);
-        }
-        self.propose(request, id).await
+        author.propose(&self.handle, request, parse_request_id(id)?).await
     }
 
     /// Returns a position at or after the entry of the write that just completed.
@@ -110,35 +77,40 @@ impl ControlService {
 
     pub(super) async fn create(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::CreateServiceRequest,
     ) -> Result<v1::CreateServiceResponse, Status> {
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
-        scope.check_images(&self.handle.view(), spec.task.container.images())?;
+        author
+            .scope
+            .check_images(&self.handle.view(), spec.task.container.images())?;
         if !message.no_resolve_image {
             self.images.pin(&mut spec, None).await?;
         }
-        let before = self.handle.view();
-        match self
-            .propose(scope.write(Request::CreateService { spec }), &message.request_id)
-            .await?
-        {
-            Response::Service { id, findings } => Ok(v1::CreateServiceResponse {
+        self.create_job_or_service(author, Request::CreateService { spec }, &message.request_id)
+            .await
+    }
+
+    async fn create_job_or_service(
+        &self,
+        author: &Author,
+        request: Request,
+        id: &str,
+    ) -> Result<v1::CreateServiceResponse, Status> {
+        let written = self.surveyor.write(author, request, id).await?;
+        match &written.response {
+            Response::Service { id } => Ok(v1::CreateServiceResponse {
                 id: id.to_string(),
                 position: self.position(),
-                warnings: [
-                    Finding::messages(findings),
-                    self.review_services(&before, &[id]).await,
-                ]
-                .concat(),
+                warnings: written.warnings(),
             }),
-            other => Err(unexpected_response(&other)),
+            other => Err(unexpected_response(other)),
         }
     }
 
     pub(super) async fn run(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::RunServiceRequest,
     ) -> Result<v1::CreateServiceResponse, Status> {
         let v1::RunServiceRequest {
@@ -160,11 +132,11 @@ impl ControlService {
         let source = if inactive.is_some() {
             let mut file: StackSpec = parse_spec(inactive)?;
             images::check_limits(request::limits::stack(&file))?;
-            scope.check_images(
+            author.scope.check_images(
                 &self.handle.view(),
                 file.services.values().flat_map(|it| it.task.container.images()),
             )?;
-            self.images.pin_stack(&mut file, true).await?;
+            self.images.pin_stack(&mut file, true, &[]).await?;
             request::RunSource::Inactive(Box::new(file))
         } else {
             request::RunSource::Deployed(reference)
@@ -182,99 +154,97 @@ impl ControlService {
             uses_aliases: use_aliases,
             labels,
         };
-        match self
-            .propose(scope.write(Request::RunService { source, options }), &request_id)
-            .await?
-        {
-            Response::Service { id, findings } => Ok(v1::CreateServiceResponse {
-                id: id.to_string(),
-                position: self.position(),
-                warnings: Finding::messages(findings),
-            }),
-            other => Err(unexpected_response(&other)),
-        }
+        self.create_job_or_service(author, Request::RunService { source, options }, &request_id)
+            .await
     }
 
     pub(super) async fn update(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::UpdateServiceRequest,
-        attempt: Attempt,
     ) -> Result<v1::UpdateServiceResponse, Status> {
         let mut spec: ServiceSpec = parse_spec(message.spec)?;
-        scope.check_images(&self.handle.view(), spec.task.container.images())?;
+        author
+            .scope
+            .check_images(&self.handle.view(), spec.task.container.images())?;
         if !message.no_resolve_image {
             let view = self.handle.view();
             let old = resolve::service(&view, &message.reference).map_err(refusal_status)?;
             self.images.pin(&mut spec, Some(&old.spec)).await?;
         }
-        let request = scope.write(Request::UpdateService {
+        let request = Request::UpdateService {
             reference: message.reference,
             version: Version(message.version),
             spec,
             force: message.force,
-        });
-        let request = Request::Gated {
-            gate: Gate::of_client(message.known_format),
-            request: Box::new(request),
         };
-        let before = self.handle.view();
-        let proposed = self.propose_if_changed(request, &message.request_id, attempt);
-        let mut revision = 0;
-        let warnings = match proposed.await? {
-            Response::Service { id, findings } => {
-                revision = self
-                    .handle
-                    .view()
-                    .service(&id)
-                    .map_or(0, |service| service.revision);
-                [
-                    Finding::messages(findings),
-                    self.review_services(&before, &[id]).await,
-                ]
-                .concat()
-            }
-            Response::Done => Vec::new(),
-            other => return Err(unexpected_response(&other)),
+        let author = author.with_gate(Gate::of_client(message.known_format));
+        let options = SurveyOptions {
+            is_plan: message.plan,
+            ..SurveyOptions::default()
+        };
+        let request = author.scope.write(request);
+        let written = Box::pin(
+            self.surveyor
+                .write_with(&author, request, &message.request_id, &options),
+        )
+        .await?;
+        if message.plan {
+            author.check(&written.findings)?;
+        }
+        let revision = match &written.response {
+            Response::Service { id } => self
+                .handle
+                .view()
+                .service(id)
+                .map_or(0, |service| service.revision),
+            Response::Done => 0,
+            other => return Err(unexpected_response(other)),
         };
         Ok(v1::UpdateServiceResponse {
             revision,
             position: self.position(),
-            warnings,
+            warnings: written.warnings(),
         })
     }
 
     pub(super) async fn remove(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::RemoveServiceRequest,
     ) -> Result<v1::RemoveServiceResponse, Status> {
-        let request = scope.write(Request::RemoveService {
+        let request = Request::RemoveService {
             reference: message.reference,
-        });
-        let before = self.handle.view();
-        let id = match self.propose(request, &message.request_id).await? {
-            Response::Service { id, .. } => Some(id),
-            Response::Done => None,
-            other => return Err(unexpected_response(&other)),
         };
-        let removed = id.as_ref().and_then(|id| before.service(id));
+        let before = self.handle.view();
+        let written = self.surveyor.write(author, request, &message.request_id).await?;
+        let id = match &written.response {
+            Response::Service { id } => Some(id),
+            Response::Done => None,
+            other => return Err(unexpected_response(other)),
+        };
+        let removed = id.and_then(|id| before.service(id));
         Ok(v1::RemoveServiceResponse {
             position: self.position(),
             notes: trash::notes_of_removal(&before, removed.into_iter().map(AsRef::as_ref)),
-            id: id.map(String::from).unwrap_or_default(),
+            id: id.map(ToString::to_string).unwrap_or_default(),
+            warnings: written.warnings(),
         })
     }
 
     pub(super) async fn stop_or_start(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::ChangeServicesRequest,
-        attempt: Attempt,
     ) -> Result<v1::ChangeServicesResponse, Status> {
         let options = message.stop.clone().unwrap_or_default().into();
         let change = match message.action() {
             v1::ServiceAction::Start => request::ServiceChange::Start,
+            v1::ServiceAction::Stop if message.in_order => request::ServiceChange::StopInOrder(options),
+            v1::ServiceAction::Restart if message.in_order => request::ServiceChange::RestartInOrder {
+                options,
+                is_rolling: message.rolling,
+            },
             v1::ServiceAction::Stop => request::ServiceChange::Stop(options),
             v1::ServiceAction::Restart => request::ServiceChange::Restart(options),
             v1::ServiceAction::Unspecified => {
@@ -284,45 +254,39 @@ impl ControlService {
             }
         };
         let references = message.references;
-        let request = scope.write(Request::ChangeServices { references, change });
-        let warnings = match self
-            .propose_if_changed(request, &message.request_id, attempt)
-            .await?
-        {
-            Response::Scaled { findings, .. } => Finding::messages(findings),
-            _ => Vec::new(),
-        };
+        let request = Request::ChangeServices { references, change };
+        let written = self.surveyor.write(author, request, &message.request_id).await?;
         Ok(v1::ChangeServicesResponse {
-            warnings,
+            warnings: written.warnings(),
             position: self.position(),
         })
     }
 
     pub(super) async fn scale(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::ScaleServicesRequest,
-        attempt: Attempt,
     ) -> Result<v1::ScaleServicesResponse, Status> {
         let scales: Vec<(String, u32)> = message
             .scales
             .into_iter()
             .map(|scale| (scale.reference, scale.replicas))
             .collect();
-        let request = scope.write(Request::ScaleServices {
+        let request = Request::ScaleServices {
             scales: scales.clone(),
-        });
-        let before = self.handle.view();
-        let proposed = self.propose_if_changed(request, &message.request_id, attempt);
-        let mut warnings = Vec::new();
-        let ids = match proposed.await? {
-            Response::Scaled { ids, findings } => {
-                warnings = Finding::messages(findings);
-                ids
-            }
+        };
+        let written = self.surveyor.write(author, request, &message.request_id).await?;
+        let warnings = written.warnings();
+        let ids = match written.response {
+            Response::Scaled { ids } => ids,
             Response::Done => {
                 let view = self.handle.view();
-                let id = |reference: &str| scope.service(&view, reference).map(|found| found.id.clone());
+                let id = |reference: &str| {
+                    author
+                        .scope
+                        .service(&view, reference)
+                        .map(|found| found.id.clone())
+                };
                 scales
                     .iter()
                     .filter_map(|(reference, _)| id(reference).ok())
@@ -330,7 +294,6 @@ impl ControlService {
             }
             other => return Err(unexpected_response(&other)),
         };
-        warnings.extend(self.review_services(&before, &ids).await);
         Ok(v1::ScaleServicesResponse {
             warnings,
             position: self.position(),
@@ -338,36 +301,54 @@ impl ControlService {
         })
     }
 
-    /// Plans a request without proposing it. Any generated ids are discarded.
-    pub(super) fn plan(
-        &self,
-        view: &StoreView,
-        request: &Request,
-    ) -> Result<(Vec<Change>, Response), Rejection> {
-        let mut ids = IdGen::new(rand::random());
-        let mut ctx = RequestContext {
-            ids: &mut ids,
-            now: self.handle.now(),
-            // Only the leader's planner knows which released addresses the nodes have stopped using, so use
-            // the default.
-            table_progress: TableProgress::default(),
-            wall: crate::driver::wall_now(),
-            // The leader raises an older store before it plans a request.
-            version: view.version().max(format::PREVIOUS_RELEASE),
-        };
-        request::plan(view, request, &mut ctx)
-    }
-
     pub(super) async fn remove_stack_named(
         &self,
-        scope: &CallScope,
+        author: &Author,
         message: v1::RemoveStackRequest,
     ) -> Result<v1::RemoveStackResponse, Status> {
-        let request = scope.write(Request::RemoveStack {
-            reference: message.reference,
-        });
+        self.remove_from_stack(
+            author,
+            Request::RemoveStack {
+                reference: message.reference,
+            },
+            &message.request_id,
+        )
+        .await
+    }
+
+    pub(super) async fn take_project_down(
+        &self,
+        author: &Author,
+        message: v1::TakeDownRequest,
+    ) -> Result<v1::RemoveStackResponse, Status> {
+        super::deploy::check_count(
+            message.services.len().max(message.volumes.len()),
+            "services and volumes",
+        )?;
+        let options = DownOptions {
+            services: message
+                .keeps_stack
+                .then(|| message.services.into_iter().collect()),
+            stop: message.stop.unwrap_or_default().into(),
+            deletes_volumes: message.deletes_volumes,
+            volumes: message.volumes.into_iter().collect(),
+            project: message.project.map(TryInto::try_into).transpose()?,
+        };
+        let request = Request::TakeDown {
+            stack: message.stack,
+            options,
+        };
+        self.remove_from_stack(author, request, &message.request_id).await
+    }
+
+    async fn remove_from_stack(
+        &self,
+        author: &Author,
+        request: Request,
+        id: &str,
+    ) -> Result<v1::RemoveStackResponse, Status> {
         let before = self.handle.view();
-        match self.propose(request, &message.request_id).await? {
+        match self.surveyor.write(author, request, id).await?.response {
             Response::Stack {
                 id,
                 changes,
@@ -376,7 +357,13 @@ impl ControlService {
             } => Ok(v1::RemoveStackResponse {
                 position: self.position(),
                 id: id.to_string(),
-                notes: trash::notes_of_removal(&before, before.services_of_stack(&id).map(AsRef::as_ref)),
+                notes: trash::notes_of_removal(
+                    &before,
+                    changes
+                        .iter()
+                        .filter_map(|change| before.service_by_name(&change.service))
+                        .map(AsRef::as_ref),
+                ),
                 services: changes.into_iter().map(|change| change.service).collect(),
                 networks: networks.into_iter().map(|change| change.network).collect(),
             }),
@@ -390,6 +377,7 @@ impl ControlService {
 
     pub(super) async fn change_cluster(
         &self,
+        author: &Author,
         message: v1::UpdateClusterRequest,
     ) -> Result<v1::UpdateClusterResponse, Status> {
         let spec: ClusterSpec = match self.handle.view().cluster() {
@@ -406,11 +394,8 @@ impl ControlService {
             version: Version(message.version),
             spec,
         };
-        let request = Request::Gated {
-            gate: Gate::of_client(message.known_format),
-            request: Box::new(request),
-        };
-        self.propose(request, &message.request_id).await?;
+        let author = author.with_gate(Gate::of_client(message.known_format));
+        self.propose(&author, request, &message.request_id).await?;
         let pending = request::pending_user_namespaces(&self.handle.view());
         Ok(v1::UpdateClusterResponse {
             warnings: warning.into_iter().chain(pending).collect(),

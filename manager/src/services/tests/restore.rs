@@ -62,7 +62,12 @@ async fn create_store(manager: &TestManager) {
         read_only: false,
     };
     let write = Write::ChangeBackupStore(StoreChange::Create(store));
-    manager.manager.handle().propose(write, None).await.unwrap();
+    manager
+        .manager
+        .handle()
+        .propose_unattended(write, None)
+        .await
+        .unwrap();
 }
 
 fn worker_credentials(manager: &TestManager, state: &Path, node: NodeId) -> Credentials {
@@ -124,7 +129,7 @@ async fn restored_cluster_sends_no_assignments_until_it_is_resumed() {
     manager
         .manager
         .handle()
-        .propose(Write::ResumeCluster, None)
+        .propose_unattended(Write::ResumeCluster, None)
         .await
         .unwrap();
     assert_eq!(session.task().await.task.unwrap().node, Some(worker));
@@ -159,7 +164,7 @@ async fn rehearsal_has_its_own_identity_and_writes_to_no_store() {
     join_worker(&copy, 1).await;
     copy.manager
         .handle()
-        .propose(Write::ResumeCluster, None)
+        .propose_unattended(Write::ResumeCluster, None)
         .await
         .unwrap();
     let mut request = tonic::Request::new(v1::BackUpClusterRequest {

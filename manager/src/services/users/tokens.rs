@@ -1,6 +1,7 @@
 //! Generates tokens, login codes and sessions. Only the digests of their secrets are stored.
 
 use super::{RpcResult, UsersService};
+use crate::services::author::Author;
 use crate::{access::Peer, driver::wall_now};
 use shoal_api::{
     convert::{Details, Malformed, error_details, status},
@@ -30,6 +31,7 @@ impl UsersService {
 
     pub(super) async fn issue(
         &self,
+        author: &Author,
         peer: &Peer,
         request: &v1::CreateTokenRequest,
         kind: CredentialKind,
@@ -52,6 +54,7 @@ impl UsersService {
             parent,
         };
         self.propose(
+            author,
             UserChange::AddCredential {
                 name: request.user.clone(),
                 credential,
@@ -62,7 +65,7 @@ impl UsersService {
         self.issued(&secret)
     }
 
-    pub(super) async fn issue_own_code(&self, peer: &Peer) -> RpcResult<v1::IssuedToken> {
+    pub(super) async fn issue_own_code(&self, author: &Author, peer: &Peer) -> RpcResult<v1::IssuedToken> {
         let (user, parent) = match peer.user() {
             Some((name, Some(digest))) => (name, Some(digest)),
             Some((_, None)) => {
@@ -82,7 +85,7 @@ impl UsersService {
                 rights: UserRights::default(),
                 version: None,
             };
-            if let Err(error) = self.propose(change, "").await
+            if let Err(error) = self.propose(author, change, "").await
                 && error_details(&error).code() != ErrorCode::Conflict
             {
                 return Err(error);
@@ -92,11 +95,11 @@ impl UsersService {
             user: user.to_owned(),
             lifetime_seconds: CODE_SECONDS,
         };
-        self.issue(peer, &request, CredentialKind::LoginCode, parent)
+        self.issue(author, peer, &request, CredentialKind::LoginCode, parent)
             .await
     }
 
-    pub(super) async fn exchange_code(&self, code: &str) -> RpcResult<v1::IssuedToken> {
+    pub(super) async fn exchange_code(&self, author: &Author, code: &str) -> RpcResult<v1::IssuedToken> {
         if code.is_empty() {
             return Err(Malformed::new("code", "is missing").into());
         }
@@ -105,7 +108,7 @@ impl UsersService {
             code: UserToken::digest(code),
             session: UserToken::digest(&secret),
         };
-        self.propose(change, "")
+        self.propose(author, change, "")
             .await
             .map_err(|error| match error_details(&error) {
                 it if it.code() == ErrorCode::NotFound => {

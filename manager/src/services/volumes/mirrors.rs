@@ -1,6 +1,7 @@
 //! The `Mirrors` service, and the part of moves and recoveries that concerns mirrors.
 
 use super::{RpcResult, VolumesService, record};
+use crate::services::author::Author;
 use crate::{access::caller_node, leader::mirrors::lists};
 use shoal_api::batch::BatchItem as _;
 use shoal_api::{
@@ -31,6 +32,7 @@ impl Mirrors for VolumesService {
         &self,
         request: Request<v1::ChangeMirrorRequest>,
     ) -> RpcResult<v1::ChangeMirrorResponse> {
+        let author = &Author::of(&request)?;
         let v1::ChangeMirrorRequest {
             name,
             request_id,
@@ -51,7 +53,8 @@ impl Mirrors for VolumesService {
             self.mirrors.probe(vec![name.clone()]).await
         };
         let is_sized = matches!(change, MirrorChange::Size(_));
-        self.write_mirror(&name, change, probes, &request_id).await?;
+        self.write_mirror(author, &name, change, probes, &request_id)
+            .await?;
         let view = self.handle.view();
         let obstacle = if is_sized {
             mirror::of(&view, &name).and_then(|it| status::failover_obstacle(&view, &name, it))
@@ -81,6 +84,7 @@ impl Mirrors for VolumesService {
         &self,
         request: Request<v1::SyncMirrorRequest>,
     ) -> RpcResult<v1::SyncMirrorResponse> {
+        let author = &Author::of(&request)?;
         let node =
             caller_node(request.extensions()).ok_or_else(|| Status::permission_denied("expected a node"))?;
         let name = request.get_ref().name.clone();
@@ -89,7 +93,7 @@ impl Mirrors for VolumesService {
             return Ok(Response::new(v1::SyncMirrorResponse::default()));
         }
         let change = MirrorChange::Sync(Box::new(parse_sync(node.clone(), request.into_inner())?));
-        let is_accepted = match self.write_mirror(&name, change, Probes::new(), "").await {
+        let is_accepted = match self.write_mirror(author, &name, change, Probes::new(), "").await {
             Err(error) if error_details(&error).code() == ErrorCode::Stale => false,
             result => result.map(|()| true)?,
         };
@@ -153,19 +157,21 @@ fn parse_sync(node: NodeId, message: v1::SyncMirrorRequest) -> Result<MirrorSync
 impl VolumesService {
     async fn write_mirror(
         &self,
+        author: &Author,
         name: &str,
         change: MirrorChange,
         probes: Probes,
         request_id: &str,
     ) -> Result<(), Status> {
         let name = name.to_owned();
-        self.write(Write::ChangeMirror { name, change, probes }, request_id)
+        self.write(author, Write::ChangeMirror { name, change, probes }, request_id)
             .await
     }
 
     /// Moves the mirrors among `names`, and takes them out of it.
     pub(super) async fn move_mirrors(
         &self,
+        author: &Author,
         names: &mut BTreeSet<String>,
         to: Option<&String>,
         response: &mut v1::StartedOperations,
@@ -182,7 +188,7 @@ impl VolumesService {
             // It may have moved with an earlier one of its group.
             if mirror::of(&self.handle.view(), name).is_some_and(|now| now.term == it.term) {
                 let probes = self.mirrors.probe(Vec::new()).await;
-                self.write_mirror(name, MirrorChange::Move(target), probes, "")
+                self.write_mirror(author, name, MirrorChange::Move(target), probes, "")
                     .await?;
             }
         }
@@ -192,6 +198,7 @@ impl VolumesService {
     /// Recovers the mirrors that wait for the lost nodes. Returns those that must not be restored from a backup.
     pub(super) async fn recover_mirrors(
         &self,
+        author: &Author,
         request: &v1::RecoverVolumesRequest,
         response: &mut v1::StartedOperations,
     ) -> Result<BTreeSet<String>, Status> {
@@ -231,7 +238,7 @@ impl VolumesService {
                 node: lost.clone(),
                 consents: request.use_copy.is_some(),
             };
-            match self.write_mirror(name, change, Probes::new(), "").await {
+            match self.write_mirror(author, name, change, Probes::new(), "").await {
                 Ok(()) => {
                     for copy in it.copies().filter(|it| it.node != *lost) {
                         response.mirrors.insert(name.clone(), copy.node.to_string());

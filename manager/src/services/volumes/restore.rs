@@ -1,6 +1,7 @@
 //! Starts restores and recoveries: lists the repositories, and has `history` select the backups.
 
 use super::{RpcResult, VolumesService, refusal_status};
+use crate::services::author::Author;
 use shoal_api::{
     convert::{Details, Malformed, status},
     v1::{self, ErrorCode},
@@ -18,6 +19,7 @@ use tonic::Status;
 impl VolumesService {
     pub(super) async fn restore(
         &self,
+        author: &Author,
         request: v1::RestoreVolumesRequest,
     ) -> RpcResult<v1::StartedOperations> {
         if request.names.len() != 1 && (request.new_name.is_some() || request.path.is_some()) {
@@ -55,7 +57,11 @@ impl VolumesService {
         }
         let to = request.node;
         let mut started = self
-            .start(OperationRequest::Restore { volumes, to }, &request.request_id)
+            .start(
+                author,
+                OperationRequest::Restore { volumes, to },
+                &request.request_id,
+            )
             .await?;
         started.get_mut().warnings = warnings;
         Ok(started)
@@ -93,6 +99,7 @@ impl VolumesService {
     /// Starts the restore of a lost node's volumes, and returns the operation's id.
     pub(super) async fn recover(
         &self,
+        author: &Author,
         group: &LostGroup,
         request: &v1::RecoverVolumesRequest,
         warnings: &mut Vec<String>,
@@ -129,6 +136,7 @@ impl VolumesService {
         let to = request.to.clone();
         let id = self
             .start_part(
+                author,
                 OperationRequest::Restore { volumes, to },
                 &request.request_id,
                 &part,

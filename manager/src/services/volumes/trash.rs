@@ -2,6 +2,7 @@
 
 use super::{VolumesService, refusal_status};
 use crate::access::CallScope;
+use crate::services::author::Author;
 use futures::{StreamExt as _, stream};
 use shoal_api::{
     convert::{Malformed, error_details},
@@ -60,6 +61,7 @@ impl VolumesService {
 
     pub(super) async fn undelete(
         &self,
+        author: &Author,
         scope: &CallScope,
         request: &v1::UndeleteVolumesRequest,
     ) -> Result<v1::UndeleteVolumesResponse, Status> {
@@ -96,7 +98,8 @@ impl VolumesService {
         let mut results = Vec::new();
         for (name, secrets) in with_secrets {
             let change = VolumeChange::UndeleteSecrets { name: name.clone() };
-            self.write(scope.write(Write::ChangeVolumes(change)), "").await?;
+            self.write(author, scope.write(Write::ChangeVolumes(change)), "")
+                .await?;
             results.push(format!(
                 "{name}: the volume is unchanged, and has its secret {} again",
                 secrets.join(" and ")
@@ -116,7 +119,7 @@ impl VolumesService {
                     volumes: managed.iter().map(|entry| entry.volume.clone()).collect(),
                 };
                 started.ids.push(
-                    self.start_as(scope, operation, &request.request_id, &first.volume.id)
+                    self.start_as(author, scope, operation, &request.request_id, &first.volume.id)
                         .await?,
                 );
             }

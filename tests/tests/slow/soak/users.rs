@@ -207,6 +207,7 @@ impl User {
         let mut spec = service.spec.unwrap_or_default();
         spec.labels.insert(LABEL.to_owned(), value.to_string());
         let request = v1::UpdateServiceRequest {
+            plan: false,
             known_format: 0,
             reference: service.id,
             version: service.meta.unwrap_or_default().version,

@@ -53,6 +53,7 @@ impl ValueGen {
                 suspended: self.flag(),
                 handled_until: self.wall(),
                 runs: self.list(Self::job_run),
+                on_demand: self.flag(),
                 last_skipped: self.maybe(|d| SkippedRun {
                     due: d.wall(),
                     reason: d.text(),

@@ -203,29 +203,8 @@ pub(super) async fn freeze(mut destination: Destination, names: &Services, is_fr
             .into_iter()
             .filter(|container| container.state() == from),
     );
-    for (
-        _,
-        ContainerTarget {
-            connection,
-            container,
-            ..
-        },
-    ) in locate(&destination, changed.clone(), &[from]).await?
-    {
-        let result = if is_frozen {
-            connection
-                .local()
-                .container_pause(v1::ContainerPauseRequest { container })
-                .await
-                .map(drop)
-        } else {
-            connection
-                .local()
-                .container_unpause(v1::ContainerUnpauseRequest { container })
-                .await
-                .map(drop)
-        };
-        result.map_err(rpc_error)?;
+    for (_, target) in locate(&destination, changed.clone(), &[from]).await? {
+        target.set_paused(is_frozen).await?;
     }
     // The next command reads the state from the managers. A task that is starting or has another problem reports no pause.
     let is_outdated = |now: &Container<'_>| {
@@ -269,16 +248,7 @@ pub(super) async fn signal(destination: &Destination, services: &[Service], sign
     )
     .await?
     {
-        let request = v1::ContainerKillRequest {
-            container: target.container,
-            signal: signal.to_owned(),
-        };
-        target
-            .connection
-            .local()
-            .container_kill(request)
-            .await
-            .map_err(rpc_error)?;
+        target.kill(signal).await?;
     }
     Ok(())
 }
@@ -325,10 +295,8 @@ async fn locate(
         .iter()
         .filter(|container| states.contains(&container.state()))
     {
-        targets.push((
-            container.name(),
-            resolver.resolve(container.task.id.as_str()).await?,
-        ));
+        let target = resolver.resolve(container.task.id.as_str()).await?;
+        targets.push((container.name(), target));
     }
     Ok(targets)
 }

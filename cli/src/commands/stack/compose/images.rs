@@ -5,7 +5,7 @@ use crate::{
     commands::{
         image::{pull_image, push_image},
         stack::{
-            build::{BuildMemory, BuildPolicy, build_images, has_sources, local_image},
+            build::{BuildMemory, BuildPolicy, BuildSettings, build_images, has_sources, local_image},
             destination::Destination,
             up::{deployment::select, images::keep_builds},
         },
@@ -146,9 +146,12 @@ pub(super) async fn build(mut destination: Destination, args: BuildArgs) -> Resu
         connection,
         loaded.builds,
         &spec,
-        BuildPolicy::All,
+        BuildSettings {
+            policy: BuildPolicy::All,
+            memory,
+            sets_tags: true,
+        },
         &loaded.never_pulled,
-        memory,
         omissions,
     )
     .await?;

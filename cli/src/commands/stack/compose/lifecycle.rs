@@ -11,23 +11,27 @@ use crate::{
         service::{self, force_update, parse_scale},
         stack::{
             destination::Destination,
-            down,
+            down::removal::{Removal, Volumes},
             up::{self, UpOptions},
         },
+        support::has_safe_changes,
     },
+    connect::Connection,
     failure::Exit,
+    journal,
     output::{note_line, print},
-    progress::wait_for_removal,
     response::rpc_error,
     terminal::confirm,
 };
 use anyhow::{Result, bail, ensure};
 use shoal_api::v1::{self, ServiceAction};
-use shoal_core::model::{Service, StopOptions};
+use shoal_core::model::{Service, StopOptions, Task};
 use std::{collections::BTreeSet, time::Duration};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct StartArgs {
+    #[command(flatten)]
+    pub(super) force: journal::Force,
     /// Wait until the services are running and healthy
     #[arg(long)]
     pub(super) wait: bool,
@@ -40,6 +44,8 @@ pub(super) struct StartArgs {
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct StopArgs {
+    #[command(flatten)]
+    pub(super) force: journal::Force,
     /// Seconds that a container gets to stop (default: its `stop_grace_period`)
     #[arg(short, long, value_name = "SECONDS")]
     pub(super) timeout: Option<u64>,
@@ -49,6 +55,8 @@ pub(super) struct StopArgs {
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct RestartArgs {
+    #[command(flatten)]
+    pub(super) force: journal::Force,
     /// Seconds that a container gets to stop (default: its `stop_grace_period`)
     #[arg(short, long, value_name = "SECONDS")]
     pub(super) timeout: Option<u64>,
@@ -61,6 +69,8 @@ pub(super) struct RestartArgs {
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct KillArgs {
+    #[command(flatten)]
+    pub(super) force: journal::Force,
     /// Signal to send, by name or number
     #[arg(short, long, value_name = "SIGNAL", default_value = "SIGKILL")]
     signal: String,
@@ -85,6 +95,8 @@ pub(super) struct RmArgs {
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct ScaleArgs {
+    #[command(flatten)]
+    pub(super) force: journal::Force,
     /// Do not start the dependencies of these services
     #[arg(long)]
     no_deps: bool,
@@ -103,7 +115,30 @@ pub(super) struct WaitArgs {
     services: Vec<String>,
 }
 
+/// Removes the completed migrations that are not among `names`. A server repeats one only on request.
+async fn skip_migrations(
+    destination: &Destination,
+    services: &mut Vec<Service>,
+    names: &[String],
+) -> Result<()> {
+    if destination.is_dev {
+        return Ok(());
+    }
+    let state = ProjectState::read(destination).await?;
+    services.retain(|service| {
+        let containers = state.containers(&service.id);
+        let has_succeeded = containers
+            .iter()
+            .all(|container| container.has_ended() && container.exit_code() == Some(0));
+        let name = destination.short_name(&service.spec.name);
+        let is_named = names.iter().any(|named| named == name);
+        is_named || service.is_stopped() || !state.is_awaited(service) || !has_succeeded
+    });
+    Ok(())
+}
+
 pub(super) async fn start(mut destination: Destination, args: &StartArgs) -> Result<()> {
+    args.force.apply();
     let named = destination.select(&args.services.names).await?;
     ensure!(
         !named.is_empty(),
@@ -111,19 +146,7 @@ pub(super) async fn start(mut destination: Destination, args: &StartArgs) -> Res
     );
     let all = destination.services().await?;
     let mut services = expand(named, &all, depends_on);
-    if !destination.is_dev {
-        // A server repeats a completed migration only on request.
-        let state = ProjectState::read(&destination).await?;
-        services.retain(|service| {
-            let containers = state.containers(&service.id);
-            let has_succeeded = containers
-                .iter()
-                .all(|container| container.has_ended() && container.exit_code() == Some(0));
-            let name = destination.short_name(&service.spec.name);
-            let is_named = args.services.names.iter().any(|named| named == name);
-            is_named || service.is_stopped() || !state.is_awaited(service) || !has_succeeded
-        });
-    }
+    skip_migrations(&destination, &mut services, &args.services.names).await?;
     start_in_order(&destination, &services).await?;
     if args.wait {
         startup::wait(
@@ -138,11 +161,13 @@ pub(super) async fn start(mut destination: Destination, args: &StartArgs) -> Res
 }
 
 pub(super) async fn stop(mut destination: Destination, args: &StopArgs) -> Result<()> {
+    args.force.apply();
     let services = destination.select(&args.services.names).await?;
     stop_in_order(&destination, &services, args.timeout).await
 }
 
 pub(super) async fn restart(mut destination: Destination, args: &RestartArgs) -> Result<()> {
+    args.force.apply();
     let named = destination.select(&args.services.names).await?;
     let all = destination.select(&[]).await?;
     let follows = |chosen: &Service, other: &Service| {
@@ -150,31 +175,107 @@ pub(super) async fn restart(mut destination: Destination, args: &RestartArgs) ->
         !args.no_deps
             && dependencies.any(|dependency| dependency.restart && dependency.service == chosen.spec.name)
     };
-    for wave in waves(&expand(named, &all, follows)) {
-        // A server replaces its replicas one by one, so that the service stays available.
-        let state = ProjectState::read(&destination).await?;
-        let is_rolled = |service: &Service| {
-            !destination.is_dev && !service.spec.mode.is_job() && !state.has_finished(service)
+    let mut services = expand(named, &all, follows);
+    skip_migrations(&destination, &mut services, &args.services.names).await?;
+    let state = ProjectState::read(&destination).await?;
+    let waves = waves(&services);
+    let is_ordered = has_safe_changes(&destination.connection).await?;
+    if is_ordered {
+        let request = v1::ChangeServicesRequest {
+            in_order: true,
+            // A server replaces its replicas one by one, so that the service stays available.
+            rolling: !destination.is_dev,
+            ..message(&services, ServiceAction::Restart, within(args.timeout))
         };
-        let (rolled, others): (Vec<_>, Vec<_>) = wave.into_iter().partition(is_rolled);
-        ensure!(
-            rolled.is_empty() || args.timeout.is_none(),
-            "--timeout cannot apply to the rolling restart on a server; set stop_grace_period"
+        send(&destination.connection, &services, request).await?;
+    }
+    for (index, wave) in waves.iter().enumerate() {
+        let restarted = async {
+            if !is_ordered {
+                begin_restart(&destination, wave, &state, args.timeout).await?;
+            }
+            await_restart(&destination, wave, &state).await
+        };
+        let rest = Vec::from_iter(
+            waves[index + 1..]
+                .iter()
+                .flatten()
+                .map(|service| service.spec.name.as_str()),
         );
-        for service in rolled {
-            force_update(
-                &destination.client,
-                &service.spec.name,
-                service::WaitArgs::default(),
-            )
-            .await?;
-        }
-        restart_now(&destination, &others, args.timeout).await?;
+        restarted.await.inspect_err(|_| {
+            if !rest.is_empty() {
+                note_line(&format!("Not restarted yet: {}", rest.join(", ")));
+            }
+        })?;
     }
     Ok(())
 }
 
+/// Restarts one wave in a cluster whose upgrade is not finalised.
+async fn begin_restart(
+    destination: &Destination,
+    wave: &[Service],
+    state: &ProjectState,
+    timeout: Option<u64>,
+) -> Result<()> {
+    let is_rolled = |service: &Service| {
+        !destination.is_dev && !service.spec.mode.is_job() && !state.has_finished(service)
+    };
+    let (rolled, others): (Vec<_>, Vec<_>) = wave.iter().cloned().partition(is_rolled);
+    ensure!(
+        rolled.is_empty() || timeout.is_none(),
+        "--timeout cannot apply to the rolling restart on a server; set stop_grace_period"
+    );
+    for service in rolled {
+        let wait = service::WaitArgs {
+            detach: true,
+            quiet: true,
+        };
+        force_update(&destination.client, &service.spec.name, wait).await?;
+    }
+    request(
+        &destination.connection,
+        &others,
+        ServiceAction::Restart,
+        within(timeout),
+    )
+    .await
+}
+
+/// Waits until the services have had their turn, and run again. `before` is the state before the request.
+async fn await_restart(destination: &Destination, wave: &[Service], before: &ProjectState) -> Result<()> {
+    let examine = |state: &ProjectState| {
+        if state.services().any(|service| service.pending.is_some()) {
+            return Ok(None);
+        }
+        let is_rolled = |old: &Service| {
+            state
+                .services()
+                .any(|service| service.id == old.id && service.revision != old.revision)
+        };
+        let (rolled, others): (Vec<_>, Vec<_>) = wave.iter().cloned().partition(is_rolled);
+        for service in others.iter().filter(|service| !service.runs_on_request()) {
+            let is_old = |task: &Task| before.tasks(&service.id).any(|old| old.id == task.id);
+            ensure!(
+                !state
+                    .tasks(&service.id)
+                    .any(|task| task.is_wanted() && is_old(task)),
+                "{} was not restarted, because it was changed meanwhile or a service before it failed",
+                service.spec.name
+            );
+        }
+        Ok(Some((rolled, others)))
+    };
+    let (rolled, others) = watch_until(&destination.connection, wave, examine).await?;
+    let ids = rolled.iter().map(|service| service.id.to_string()).collect();
+    service::WaitArgs::default()
+        .wait(&destination.connection, ids)
+        .await?;
+    startup::wait(destination, &others, Goal::Started).await
+}
+
 pub(super) async fn kill(mut destination: Destination, args: &KillArgs) -> Result<()> {
+    args.force.apply();
     let services = destination.select(&args.services.names).await?;
     let signal = args.signal.to_uppercase();
     if !matches!(signal.trim_start_matches("SIG"), "KILL" | "9") {
@@ -185,39 +286,46 @@ pub(super) async fn kill(mut destination: Destination, args: &KillArgs) -> Resul
         grace: Some(Duration::ZERO),
         signal: Some("KILL".to_owned()),
     };
-    stop_now(&destination, &services, options).await
+    request(&destination.connection, &services, ServiceAction::Stop, options).await?;
+    await_stop(&destination, &services).await
 }
 
 pub(super) async fn rm(mut destination: Destination, args: &RmArgs) -> Result<()> {
+    journal::apply_force(args.force);
     let mut services = destination.select(&args.services.names).await?;
-    if args.stop {
-        stop_in_order(&destination, &services, None).await?;
-    }
     let state = ProjectState::read(&destination).await?;
     let is_down = |container: &Container<'_>| matches!(container.state(), State::Exited | State::Created);
     services.retain(|service| {
-        let is_dormant = service.is_scheduled() || service.spec.automation.autoscale.is_some();
-        (args.stop || service.is_stopped() || !is_dormant)
-            && state.containers(&service.id).iter().all(is_down)
+        let is_dormant = service.runs_on_request() || service.spec.automation.autoscale.is_some();
+        args.stop
+            || ((service.is_stopped() || !is_dormant) && state.containers(&service.id).iter().all(is_down))
     });
     let names = Vec::from_iter(services.iter().map(|service| service.spec.name.as_str())).join(", ");
     if services.is_empty() {
         note_line("No stopped containers");
     } else if args.force || confirm(&format!("Going to remove {names}"))? {
-        remove(&destination, &services).await?;
-        if args.volumes && destination.is_dev {
-            down::remove_volumes(&destination, &BTreeSet::new(), &services).await?;
-        }
+        let removal = Removal {
+            services,
+            keeps_stack: true,
+            volumes: (args.volumes && destination.is_dev).then(Volumes::default),
+            ..Removal::default()
+        };
+        removal.run(&destination).await?;
     }
     Ok(())
 }
 
 pub(super) async fn scale(mut destination: Destination, args: ScaleArgs) -> Result<()> {
+    args.force.apply();
     let names = Vec::from_iter(args.scales.iter().map(|scale| scale.reference.clone()));
     if !destination.is_dev {
         // Scaling a server's service must not deploy the working copy.
         let services = destination.select(&names).await?;
-        set_replicas(&destination, &args.scales).await?;
+        let qualify = |scale: &v1::Scale| v1::Scale {
+            reference: format!("{}_{}", destination.stack, scale.reference),
+            replicas: scale.replicas,
+        };
+        set_replicas(&destination.connection, args.scales.iter().map(qualify).collect()).await?;
         let ids = services.iter().map(|service| service.id.to_string()).collect();
         return service::WaitArgs::default()
             .wait(&destination.connection, ids)
@@ -249,7 +357,13 @@ pub(super) async fn wait(mut destination: Destination, args: &WaitArgs) -> Resul
         print(&format!("container {name:?} exited with status code {code}\n"))?;
     }
     if args.down_project {
-        down::remove_stack(&destination).await?;
+        let services = destination.services().await?;
+        Removal {
+            services,
+            ..Removal::default()
+        }
+        .run(&destination)
+        .await?;
     }
     codes.iter().try_for_each(|(_, code)| Exit::check(*code))
 }
@@ -260,8 +374,24 @@ pub(in crate::commands::stack) async fn stop_in_order(
     services: &[Service],
     timeout: Option<u64>,
 ) -> Result<()> {
-    for wave in waves(services).into_iter().rev() {
-        stop_now(destination, &wave, within(timeout)).await?;
+    let connection = &destination.connection;
+    let waves = waves(services);
+    if waves.len() > 1 && has_safe_changes(connection).await? {
+        let request = v1::ChangeServicesRequest {
+            in_order: true,
+            ..message(services, ServiceAction::Stop, within(timeout))
+        };
+        send(
+            connection,
+            &Vec::from_iter(waves.into_iter().rev().flatten()),
+            request,
+        )
+        .await?;
+        return await_stop(destination, services).await;
+    }
+    for wave in waves.into_iter().rev() {
+        request(connection, &wave, ServiceAction::Stop, within(timeout)).await?;
+        await_stop(destination, &wave).await?;
     }
     Ok(())
 }
@@ -271,30 +401,18 @@ pub(in crate::commands::stack) async fn start_in_order(
     destination: &Destination,
     services: &[Service],
 ) -> Result<()> {
-    request(
-        destination,
-        services,
-        ServiceAction::Start,
-        StopOptions::default(),
-    )
-    .await?;
+    start_as_deployed(&destination.connection, services, &[]).await?;
     startup::wait(destination, services, Goal::Started).await
 }
 
 /// Starts the services without waiting, and scales them.
 pub(in crate::commands::stack) async fn start_as_deployed(
-    destination: &Destination,
+    connection: &Connection,
     services: &[Service],
     scales: &[v1::Scale],
 ) -> Result<()> {
-    request(
-        destination,
-        services,
-        ServiceAction::Start,
-        StopOptions::default(),
-    )
-    .await?;
-    set_replicas(destination, scales).await
+    request(connection, services, ServiceAction::Start, StopOptions::default()).await?;
+    set_replicas(connection, scales.to_vec()).await
 }
 
 pub(in crate::commands::stack) async fn restart_now(
@@ -302,35 +420,25 @@ pub(in crate::commands::stack) async fn restart_now(
     services: &[Service],
     timeout: Option<u64>,
 ) -> Result<()> {
-    request(destination, services, ServiceAction::Restart, within(timeout)).await?;
+    request(
+        &destination.connection,
+        services,
+        ServiceAction::Restart,
+        within(timeout),
+    )
+    .await?;
     startup::wait(destination, services, Goal::Started).await
 }
 
-/// Removes the services, and waits until their containers are gone.
-pub(in crate::commands::stack) async fn remove(
-    destination: &Destination,
-    services: &[Service],
-) -> Result<()> {
-    for service in services {
-        note_line(&format!("Removing service {}", service.spec.name));
-        let request = v1::RemoveServiceRequest {
-            reference: service.id.to_string(),
-            request_id: request_id(),
-        };
-        let removed = destination.connection.control().remove_service(request).await;
-        service::print_notes(&removed.map_err(rpc_error)?.get_ref().notes);
-    }
-    wait_for_removal(
-        &destination.connection,
-        services.iter().map(|service| service.id.to_string()).collect(),
-    )
-    .await
-}
-
-async fn stop_now(destination: &Destination, services: &[Service], options: StopOptions) -> Result<()> {
-    request(destination, services, ServiceAction::Stop, options).await?;
+async fn await_stop(destination: &Destination, services: &[Service]) -> Result<()> {
     let examine = |state: &ProjectState| {
         for service in state.services() {
+            let is_live = |task: &Task| task.is_wanted() && !task.status.state.is_terminal();
+            ensure!(
+                service.pending.is_some() || service.is_stopped() || !state.tasks(&service.id).any(is_live),
+                "{} was not stopped, because another command has changed it",
+                service.spec.name
+            );
             if state
                 .tasks(&service.id)
                 .any(|task| task.is_abandoned() && !task.status.state.is_terminal())
@@ -344,9 +452,10 @@ async fn stop_now(destination: &Destination, services: &[Service], options: Stop
         Ok(state
             .services()
             .all(|service| {
-                state
-                    .tasks(&service.id)
-                    .all(|task| task.status.state.is_terminal())
+                service.pending.is_none()
+                    && state
+                        .tasks(&service.id)
+                        .all(|task| task.status.state.is_terminal())
             })
             .then_some(()))
     };
@@ -357,26 +466,38 @@ async fn stop_now(destination: &Destination, services: &[Service], options: Stop
 }
 
 async fn request(
-    destination: &Destination,
+    connection: &Connection,
     services: &[Service],
     action: ServiceAction,
     stop: StopOptions,
 ) -> Result<()> {
-    if services.is_empty() {
-        return Ok(());
-    }
-    let verb = match action {
-        ServiceAction::Stop => "Stopping",
-        ServiceAction::Restart => "Restarting",
-        ServiceAction::Start | ServiceAction::Unspecified => "Starting",
-    };
-    let request = v1::ChangeServicesRequest {
+    send(connection, services, message(services, action, stop)).await
+}
+
+fn message(services: &[Service], action: ServiceAction, stop: StopOptions) -> v1::ChangeServicesRequest {
+    v1::ChangeServicesRequest {
         references: services.iter().map(|service| service.id.to_string()).collect(),
         action: action.into(),
         stop: Some(stop.into()),
         request_id: request_id(),
+        ..v1::ChangeServicesRequest::default()
+    }
+}
+
+async fn send(
+    connection: &Connection,
+    services: &[Service],
+    request: v1::ChangeServicesRequest,
+) -> Result<()> {
+    if services.is_empty() {
+        return Ok(());
+    }
+    let verb = match request.action() {
+        ServiceAction::Stop => "Stopping",
+        ServiceAction::Restart => "Restarting",
+        ServiceAction::Start | ServiceAction::Unspecified => "Starting",
     };
-    let response = destination.connection.control().change_services(request).await;
+    let response = connection.control().change_services(request).await;
     service::print_warnings(&response.map_err(rpc_error)?.into_inner().warnings);
     services
         .iter()
@@ -384,19 +505,15 @@ async fn request(
     Ok(())
 }
 
-async fn set_replicas(destination: &Destination, scales: &[v1::Scale]) -> Result<()> {
+async fn set_replicas(connection: &Connection, scales: Vec<v1::Scale>) -> Result<()> {
     if scales.is_empty() {
         return Ok(());
     }
-    let qualify = |scale: &v1::Scale| v1::Scale {
-        reference: format!("{}_{}", destination.stack, scale.reference),
-        replicas: scale.replicas,
-    };
     let request = v1::ScaleServicesRequest {
-        scales: scales.iter().map(qualify).collect(),
+        scales,
         request_id: request_id(),
     };
-    let response = destination.connection.control().scale_services(request).await;
+    let response = connection.control().scale_services(request).await;
     service::print_warnings(&response.map_err(rpc_error)?.into_inner().warnings);
     Ok(())
 }

@@ -76,7 +76,8 @@ impl StyleArgs {
 pub(super) async fn run(mut destination: Destination, args: LogsArgs) -> Result<()> {
     args.options.check()?;
     let (services, state) = access::read(&mut destination, &args.services.names).await?;
-    // Compose removes a container's log when it replaces the container.
+    // Compose removes a container's log when it replaces the container. On servers, it may explain an incident.
+    let is_server = !destination.is_dev;
     let mut hidden = Vec::new();
     for container in state.containers_of(&services) {
         let slot = state
@@ -84,15 +85,23 @@ pub(super) async fn run(mut destination: Destination, args: LogsArgs) -> Result<
             .filter(|task| task.slot == container.task.slot);
         let is_shown = access::has_index(&container, args.index);
         hidden.extend(
-            slot.filter(|task| !is_shown || task.revision < container.task.revision)
+            slot.filter(|task| !is_shown || (!is_server && task.revision < container.task.revision))
                 .map(|task| task.id.to_string()),
         );
     }
-    let is_shown = |name: &str| services.iter().any(|service| service.spec.name == name);
+    let shows_removed = is_server && args.index.is_none();
+    let deployed = destination.services().await?;
+    let names = &args.services.names;
+    let is_shown = |name: &str| {
+        let is_named = names.is_empty() || names.iter().any(|named| named == destination.short_name(name));
+        services.iter().any(|service| service.spec.name == name)
+            || (shows_removed && is_named && !deployed.iter().any(|service| service.spec.name == name))
+    };
     let view = LogView {
         is_shown: &is_shown,
         hidden_tasks: hidden.into_iter().collect(),
-        has_earlier_tasks: false,
+        has_earlier_tasks: shows_removed,
+        has_removed_services: shows_removed,
         prefix: args.style.prefix(&destination.stack),
     };
     let logs = StackLogs::new(
@@ -142,6 +151,7 @@ pub(in crate::commands::stack) async fn follow<T>(
         is_shown: &is_shown,
         hidden_tasks: Default::default(),
         has_earlier_tasks: true,
+        has_removed_services: false,
         prefix,
     };
     let options = LogOptions::following(up.started_at, args.timestamps);

@@ -1,4 +1,6 @@
-//! `compose run`: starts a service's dependencies, and then one task from the service's definition in the file.
+//! `compose run`: starts one task from the service's definition in the file.
+//!
+//! On a laptop it first deploys the service's dependencies, as Compose does. On servers it changes nothing in the stack.
 
 use super::{
     access::ProcessArgs,
@@ -6,15 +8,18 @@ use super::{
 };
 use crate::{
     commands::{
+        node::list_nodes,
         request_id,
         service::follow_run,
         session::SessionOptions,
         stack::{
             destination::Destination,
             inactive,
+            project::is_remote,
             up::{self, UpOptions, deployment::Deployment, images::Pull},
         },
     },
+    failure::{hinted, usage},
     response::rpc_error,
     spec::{
         CommandLine, Pair, Ports, parse_command_line, parse_pair, parse_ports, parse_volume, read_env_files,
@@ -26,6 +31,8 @@ use shoal_core::model::{Dependency, MountSource};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct RunArgs {
+    #[command(flatten)]
+    force: crate::journal::Force,
     #[command(flatten)]
     process: ProcessArgs,
     /// Remove the container when it exits, which is the default unless it is detached
@@ -43,10 +50,10 @@ pub(super) struct RunArgs {
     /// Has no effect: progress is printed on standard error
     #[arg(long, hide = true)]
     quiet_pull: bool,
-    /// Do not start the service's dependencies
+    /// Do not start the service's dependencies, or require them on servers
     #[arg(long)]
     no_deps: bool,
-    /// Remove services that are not in the Compose file
+    /// Remove services that are not in the Compose file; not on servers
     #[arg(long)]
     remove_orphans: bool,
     /// Publish the service's ports
@@ -81,13 +88,21 @@ pub(super) struct RunArgs {
 }
 
 pub(super) async fn run(mut destination: Destination, args: RunArgs) -> Result<()> {
+    args.force.apply();
     let name = &args.service;
     let from_files = read_env_files(&args.env_from_file, false)?;
     let mut options = UpOptions::of_services(vec![name.clone()]);
     (options.no_deps, options.prune, options.is_preparation) = (args.no_deps, args.remove_orphans, true);
     (options.build, options.pull) = (args.build, args.pull);
-    start_dependencies(&mut destination, name, &options).await?;
+    if destination.is_dev {
+        start_dependencies(&mut destination, name, &options).await?;
+    }
     let mut deployment = Deployment::read(&mut destination, &options).await?;
+    if !destination.is_dev {
+        check_server_flags(&destination, &deployment, &args).await?;
+        await_dependencies(&destination, &deployment, &args).await?;
+        deployment.args.project.is_run = true;
+    }
     deployment.selected = [name.clone()].into();
     deployment.choose_images(&destination, &options).await?;
     customise(&mut deployment, &args)?;
@@ -147,15 +162,87 @@ pub(super) async fn run(mut destination: Destination, args: RunArgs) -> Result<(
 async fn start_dependencies(destination: &mut Destination, name: &str, options: &UpOptions) -> Result<()> {
     let mut deployment = Deployment::read(destination, options).await?;
     deployment.selected.remove(name);
-    let qualify = |other: &Dependency| Dependency {
-        service: format!("{}_{}", destination.stack, other.service),
-        ..other.clone()
-    };
-    let conditions = Vec::from_iter(deployment.spec.services[name].depends_on.iter().map(qualify));
+    let conditions = conditions(&deployment, name);
     let selected = deployment.selected.clone();
     Box::pin(deployment.apply(destination, options)).await?;
     let services = up::services_named(destination, &selected).await?;
     startup::wait(destination, &services, Goal::Meets(&conditions)).await
+}
+
+/// Returns the service's dependencies, with their full names.
+fn conditions(deployment: &Deployment, name: &str) -> Vec<Dependency> {
+    let qualify = |other: &Dependency| Dependency {
+        service: format!("{}_{}", deployment.spec.name, other.service),
+        ..other.clone()
+    };
+    deployment.spec.services[name]
+        .depends_on
+        .iter()
+        .map(qualify)
+        .collect()
+}
+
+/// Waits until the deployed dependencies meet the service's conditions. Fails if one is not deployed, or is stopped.
+async fn await_dependencies(
+    destination: &Destination,
+    deployment: &Deployment,
+    args: &RunArgs,
+) -> Result<()> {
+    let mut names = deployment.selected.clone();
+    names.remove(&args.service);
+    let services = up::services_named(destination, &names).await?;
+    for name in &names {
+        let deployed = services
+            .iter()
+            .find(|service| destination.short_name(&service.spec.name) == name);
+        let (state, remedy) = match deployed {
+            None => ("not deployed", "Deploy it with `shoal up`"),
+            Some(service) if service.is_stopped() => ("stopped", "Start it with `shoal compose start`"),
+            Some(_) => continue,
+        };
+        return Err(hinted(
+            format!("service {} depends on {name}, which is {state}", args.service),
+            format!(
+                "On servers, a one-off command changes nothing in the stack. {remedy}, or add --no-deps."
+            ),
+        ));
+    }
+    let mut conditions = conditions(deployment, &args.service);
+    conditions.retain(|other| services.iter().any(|service| service.spec.name == other.service));
+    startup::wait(destination, &services, Goal::Meets(&conditions)).await
+}
+
+/// Refuses the flags that would change the stack, or leave the user's files on a server.
+async fn check_server_flags(
+    destination: &Destination,
+    deployment: &Deployment,
+    args: &RunArgs,
+) -> Result<()> {
+    if args.remove_orphans {
+        return Err(usage(
+            "on servers, a one-off command removes no service: use `shoal up --prune`",
+        ));
+    }
+    let is_written_path = |text: &&String| {
+        parse_volume(text)
+            .is_ok_and(|mount| !mount.read_only && matches!(mount.source, MountSource::Bind { .. }))
+    };
+    let Some(text) = args.volume.iter().find(is_written_path) else {
+        return Ok(());
+    };
+    let connection = &destination.connection;
+    if !is_remote(connection, &deployment.loaded.project_dir).await
+        && list_nodes(connection).await?.len() == 1
+    {
+        return Ok(());
+    }
+    Err(hinted(
+        format!(
+            "--volume {text}: the command runs on a server, so the files that it writes there would not reach this machine"
+        ),
+        "Add :ro to send files, or name a volume. To receive files, write them to standard output, as in `shoal compose run -T \
+         SERVICE tar -C /data -c . > data.tar`.",
+    ))
 }
 
 /// Applies the flags that change the service's definition.
@@ -187,8 +274,7 @@ fn customise(deployment: &mut Deployment, args: &RunArgs) -> Result<()> {
     container.cap_add.extend(args.cap_add.iter().cloned());
     container.cap_drop.extend(args.cap_drop.iter().cloned());
     for text in &args.volume {
-        let mut mount =
-            parse_volume(text).map_err(|error| crate::failure::usage(format!("--volume: {error}")))?;
+        let mut mount = parse_volume(text).map_err(|error| usage(format!("--volume: {error}")))?;
         match &mut mount.source {
             MountSource::Bind { path, .. } if text.starts_with('.') => {
                 deployment.loaded.project_binds.insert(path.clone());

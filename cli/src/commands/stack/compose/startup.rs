@@ -82,14 +82,14 @@ fn find_pending(state: &ProjectState, goal: Goal<'_>) -> Result<Option<String>> 
     {
         let other = state
             .services()
-            .find(|other| other.spec.name == dependency.service && !other.is_scheduled());
+            .find(|other| other.spec.name == dependency.service && !other.runs_on_request());
         if let Some(other) = other
             && !is_met(state, other, dependency.condition)?
         {
             pending.get_or_insert(&other.spec.name);
         }
     }
-    for service in state.services().filter(|service| !service.is_scheduled()) {
+    for service in state.services().filter(|service| !service.runs_on_request()) {
         let needs_health = matches!(goal, Goal::Healthy(_)) && !state.is_awaited(service);
         let condition = if !needs_health {
             StartCondition::Started

@@ -3,7 +3,7 @@
 //! A directory's image or volume excludes nested data directories. Each of those gets its own mount, so that
 //! the container sees the same tree as with a bind.
 
-use super::binds::{BindPlan, Project, descendants};
+use super::binds::{BindPlan, Cluster, Project, descendants};
 use shoal_core::model::{
     Labels, Mount, MountSource, NodeId, PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_SEED_LABEL, StackSpec,
     VolumeDriver,
@@ -51,6 +51,32 @@ pub(super) fn rewrite(
             rewriter.rewrite(mount);
         }
         mounts.extend(added);
+    }
+}
+
+/// Gives the services anonymous volumes in place of those whose files their seeds would replace. A one-off run then sees the
+/// working copy's files, and the running tasks keep theirs.
+pub(super) fn separate_edited(stack: &mut StackSpec, images: &Images, cluster: &Cluster) {
+    for mount in stack
+        .services
+        .values_mut()
+        .flat_map(|service| &mut service.task.container.mounts)
+    {
+        let Some(seed) = images
+            .values()
+            .find(|image| mount.source.seed() == Some(&image.reference))
+        else {
+            continue;
+        };
+        if let MountSource::Volume { name, labels, .. } = &mut mount.source {
+            let running = name.as_ref().and_then(|name| cluster.mount_of_volume(name));
+            if !seed.replaces_on.is_empty()
+                || running.is_some_and(|running| running.seed() != Some(&seed.reference))
+            {
+                *name = None;
+                labels.remove(PROJECT_FOLDER_LABEL);
+            }
+        }
     }
 }
 

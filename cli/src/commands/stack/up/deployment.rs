@@ -4,7 +4,6 @@ use super::{Conventions, UpOptions, images};
 use crate::{
     commands::stack::{
         build::BuildMemory,
-        compose::lifecycle,
         conventions::{self, Deployed},
         deploy::{self, DeployArgs, ProjectDeploy},
         destination::{Destination, services_of},
@@ -59,6 +58,7 @@ impl Deployment {
         if !is_dev {
             args.omissions = shared_parts(project, &loaded);
             args.omissions.0.extend(skipped_override(project));
+            args.project.findings = project.overridden_variables(&loaded);
         }
         // Tasks that do not keep their files lose their anonymous volumes when this deploy replaces them.
         let is_outdated = |name: &String| {
@@ -98,13 +98,14 @@ impl Deployment {
                     return None;
                 }
                 let replicas = service.mode.replicas()?;
-                let reference = name.clone();
+                let reference = format!("{}_{name}", destination.stack);
                 Some(v1::Scale { reference, replicas })
             }));
-            let kept = Vec::from_iter(kept.iter().map(|name| self.deployed[name].service.clone()));
-            if !options.plan {
-                lifecycle::start_as_deployed(destination, &kept, &scales).await?;
-            }
+            self.args.project.started = kept
+                .iter()
+                .map(|name| self.deployed[name].service.clone())
+                .collect();
+            self.args.project.scales = scales;
         }
         let others = self
             .spec
@@ -169,11 +170,8 @@ pub(in crate::commands::stack) fn select(
 fn arguments(destination: &Destination, options: &UpOptions) -> DeployArgs {
     let is_dev = destination.is_dev;
     DeployArgs {
-        on_loss: match (options.force, is_dev) {
-            (true, _) => OnLoss::Accept,
-            (false, true) => OnLoss::Warn,
-            (false, false) => OnLoss::Ask,
-        },
+        on_loss: OnLoss::on_cluster(is_dev),
+        is_dev,
         default_backups: !is_dev,
         host_paths: options.host_paths,
         prune: options.prune,
@@ -194,6 +192,8 @@ fn arguments(destination: &Destination, options: &UpOptions) -> DeployArgs {
         },
         project: ProjectDeploy {
             ignores_dependencies: options.no_deps,
+            has_selection: !options.services.is_empty(),
+            has_derived_name: destination.has_derived_name(),
             starts_ended: is_dev,
             stop_grace: options.timeout.map(Duration::from_secs),
             is_followed: options.follows_containers(is_dev),

@@ -194,6 +194,7 @@ fn volume_keeps_name_from_before_stack_labels() {
             volumes: [known.to_owned()].into(),
         };
         let service = Service {
+            pending: None,
             id: ServiceId::mint(&mut ids),
             meta: Meta::default(),
             spec: ServiceSpec::default(),

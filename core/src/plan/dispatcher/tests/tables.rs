@@ -91,6 +91,7 @@ impl World {
 
     fn service(&mut self, name: &str, networks: &[&NetworkId], published: Option<u16>) -> Service {
         let service = Service {
+            pending: None,
             id: ServiceId::mint(&mut self.ids),
             meta: Meta::default(),
             spec: ServiceSpec {

@@ -1,24 +1,34 @@
-//! Collects the facts about nodes and images that `shoal_core::review::data` needs.
+//! Completes the review of a write with the facts about nodes and images that `shoal_core::review::data` needs.
 //!
 //! A survey never fails a write. Nodes and registries that do not respond in time are left out.
 
-use super::ControlService;
+use super::{
+    author::{Author, Written, dry_run_of_client},
+    control::{Resolver, write::parse_request_id},
+    host_paths::HostPathsService,
+    refusal_status,
+};
+use crate::{driver::DriverHandle, routing::NodeRouter};
 use futures::{StreamExt as _, stream};
 use shoal_api::v1;
 use shoal_core::{
-    model::{HostPath, MAX_HOST_PATHS, NodeId, NodeState, Role, ServiceId, VolumeDriver},
+    data::host_paths,
+    model::{HostPath, MAX_HOST_PATHS, NodeId, NodeState, Role, VolumeDriver},
+    request::{Request, Response},
     review::{
-        Finding,
+        Finding, Transition,
         data::{DataReview, NodeSurvey, Survey, SurveyQueries, SurveyedPath},
     },
-    store::StoreView,
+    store::{Change, StoreView},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::ready,
+    sync::Arc,
     time::Duration,
 };
 use tokio::time::{sleep, timeout};
+use tonic::Status;
 
 /// Maximum number of nodes queried, managers first. Each query requires the node to open a connection.
 const MAX_NODES_QUERIED: usize = 64;
@@ -32,36 +42,97 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a whole survey, since a user is waiting.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The parts of a deploy request that affect a survey.
-#[derive(Debug, Default)]
-pub(super) struct SurveyOptions {
-    pub(super) project_paths: Vec<String>,
-    pub(super) may_query_registries: bool,
+/// Carries out the writes that can affect data. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Surveyor {
+    pub(crate) handle: DriverHandle,
+    pub(crate) images: Arc<Resolver>,
+    pub(crate) nodes: NodeRouter,
 }
 
-impl ControlService {
-    /// Returns the warnings about the data of services that were written after `before`.
-    pub(super) async fn review_services(&self, before: &StoreView, ids: &[ServiceId]) -> Vec<String> {
-        let after = &self.handle.view();
-        let reviews = stream::iter(ids.to_vec()).map(|id| async move {
-            self.review(
-                DataReview::of_service(before, after, &id),
-                SurveyOptions::default(),
-            )
-            .await
-        });
-        let warnings = Finding::messages(reviews.buffered(CONCURRENCY).concat().await);
-        BTreeSet::from_iter(warnings).into_iter().collect()
+/// The parts of a deploy's request that affect its review.
+#[derive(Debug, Default)]
+pub(super) struct SurveyOptions {
+    pub(super) is_plan: bool,
+    pub(super) project_paths: Vec<String>,
+    pub(super) may_query_registries: bool,
+    /// The volumes that must exist. The store does not keep them until an upgrade is finalised.
+    pub(super) external_volumes: BTreeSet<String>,
+}
+
+impl Surveyor {
+    /// Carries out a request within the caller's limits. `id` is the request's id, or empty.
+    pub(super) async fn write(&self, author: &Author, request: Request, id: &str) -> Result<Written, Status> {
+        Box::pin(self.write_with(author, author.scope.write(request), id, &SurveyOptions::default())).await
     }
 
-    async fn review(&self, review: Option<DataReview<'_>>, options: SurveyOptions) -> Vec<Finding> {
-        let Some(review) = review else {
-            return Vec::new();
+    /// Reviews a request that has the caller's limits and, unless it is a plan or its gate refuses it, carries it out.
+    pub(super) async fn write_with(
+        &self,
+        author: &Author,
+        request: Request,
+        id: &str,
+        options: &SurveyOptions,
+    ) -> Result<Written, Status> {
+        let current = author.view_for_shortcut(&self.handle).await;
+        let before = current.clone().unwrap_or_else(|| self.handle.view());
+        let id = parse_request_id(id)?;
+        let is_applied = id.as_ref().is_some_and(|id| before.request_outcome(id).is_some());
+        let mut plan = match dry_run_of_client(&before, request.clone(), author.gate.client_format) {
+            Ok(plan) if options.is_plan || !is_applied => plan,
+            Err(rejection) if options.is_plan => return Err(refusal_status(rejection)),
+            // The proposal has the outcome: it also sees the entries in flight, and the requests that have taken effect.
+            Ok(_) | Err(_) => return author.commit(&self.handle, request, id, Vec::new()).await,
         };
-        review.findings(&self.survey(&review, options).await)
+        let after = with_changes(&before, &plan.changes);
+        let surveyed = self
+            .findings(
+                &Transition::new(&before, &after, &plan.changes, request.intent()),
+                options,
+            )
+            .await?;
+        plan.review.findings.extend(surveyed.iter().cloned());
+        if options.is_plan {
+            return Ok(author.report(plan.response, plan.review, true));
+        }
+        author.check(&plan.review.findings)?;
+        if let Response::Stack { id, .. } = &plan.response {
+            let paths = HostPathsService::new(self.handle.clone(), self.nodes.clone());
+            paths
+                .refresh_everywhere(host_paths::of_followers(&after, id))
+                .await;
+        }
+        if plan.changes.is_empty() && current.is_some() {
+            return Ok(author.report(plan.response, plan.review, false));
+        }
+        author.commit(&self.handle, request, id, surveyed).await
     }
 
-    pub(super) async fn survey(&self, review: &DataReview<'_>, options: SurveyOptions) -> Survey {
+    async fn findings(
+        &self,
+        change: &Transition<'_>,
+        options: &SurveyOptions,
+    ) -> Result<Vec<Finding>, Status> {
+        let reviews = DataReview::of(change);
+        let surveys = Vec::from_iter(reviews.iter().map(|review| self.survey(review, options)));
+        let surveys: Vec<Survey> = stream::iter(surveys).buffered(CONCURRENCY).collect().await;
+        let mut findings = Vec::new();
+        let mut known = BTreeSet::new();
+        for (review, survey) in reviews.iter().zip(&surveys) {
+            review
+                .check_external(&options.external_volumes, survey)
+                .map_err(refusal_status)?;
+            findings.extend(
+                review
+                    .findings(survey)
+                    .into_iter()
+                    .filter(|finding| known.insert(finding.clone())),
+            );
+        }
+        Ok(findings)
+    }
+
+    async fn survey(&self, review: &DataReview<'_>, options: &SurveyOptions) -> Survey {
         let queries = review.queries();
         let may_query = options.may_query_registries;
         let images = stream::iter(queries.images.clone())
@@ -76,7 +147,7 @@ impl ControlService {
             .filter_map(ready)
             .take_until(sleep(TOTAL_TIMEOUT));
         let (nodes, images) = tokio::join!(self.survey_nodes(&queries), images.collect());
-        let project_paths = options.project_paths.into_iter().collect();
+        let project_paths = options.project_paths.iter().cloned().collect();
         Survey {
             nodes,
             images,
@@ -171,4 +242,15 @@ impl ControlService {
                 .collect(),
         )
     }
+}
+
+fn with_changes(view: &StoreView, changes: &[Change]) -> StoreView {
+    let mut view = view.clone();
+    for change in changes {
+        match change {
+            Change::Put(object) => view.put(object.clone()),
+            Change::Delete(key) => drop(view.delete(key)),
+        }
+    }
+    view
 }
