@@ -30,6 +30,9 @@ pub(crate) struct ExploreArgs {
     /// Run the operator that deletes and undeletes volumes
     #[arg(long, conflicts_with_all = ["script", "refactoring"])]
     deletions: bool,
+    /// Run the operator that compares each command's report with what users can observe
+    #[arg(long, conflicts_with_all = ["script", "refactoring", "deletions"])]
+    changes: bool,
 }
 
 pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
@@ -41,6 +44,8 @@ pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
     let mut test = slow_tests();
     let name = if args.script.is_some() {
         "a_random_operator"
+    } else if args.changes {
+        "random::rounds_of_changes"
     } else if args.deletions {
         "random::rounds_of_deletions"
     } else if args.refactoring {

@@ -1,7 +1,7 @@
 //! `cargo xtask tidy`: checks the project's conventions that no lint covers.
 //!
 //! These are file sizes, module headers, the direction and features of dependencies, the programs that the network may
-//! run, the oldest format that code may depend on, two dense idioms, and the paths in documents.
+//! run, the oldest format that code may depend on, two dense idioms, the RPCs that `explore` must cover, and the paths in documents.
 //! Each module returns findings with a location and a message.
 
 use crate::{command::root, tree};
@@ -16,6 +16,7 @@ mod files;
 mod gates;
 mod idioms;
 mod programs;
+mod writes;
 
 /// A violation of a rule.
 pub(crate) struct Finding {
@@ -30,6 +31,7 @@ pub(crate) fn run() -> Result<()> {
     let mut findings = files::check(&sources);
     findings.extend(programs::check(&sources));
     findings.extend(gates::check(&sources)?);
+    findings.extend(writes::check(&sources)?);
     findings.extend(idioms::check(&sources)?);
     let metadata = MetadataCommand::new().exec().context("cargo metadata")?;
     findings.extend(edges::check(&metadata)?);

@@ -112,6 +112,10 @@ pub(super) const TARGETS: &[Target] = {
             part("licences", Make("deny")),
             part("slow-applications", Hosts(Applications, PerCore, &["slow::applications::"])),
             part("slow-backups", Hosts(Clients, PerCore, &["slow::backup_faults::"])),
+            seeded_part("slow-changes", "SHOAL_EXPLORE_SEED", Hosts(Basics, PerCore, &[
+                "slow::soak::explore::changes::every_step",
+                "slow::soak::explore::random::rounds_of_changes",
+            ])),
             part("slow-clients", Hosts(Applications, PerCore, &["slow::clients::", "regular::routes::browser_and_grpc::"])),
             part("slow-compose", Hosts(Clients, Alone, &["slow::compose_peer::"])),
             seeded_part("slow-compose-live", "SHOAL_COMPOSE_SEED", Hosts(Clients, Alone, &["slow::compose_peer::new_projects"])),

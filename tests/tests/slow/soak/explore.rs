@@ -4,6 +4,7 @@
 //! `SHOAL_EXPLORE_SCRIPT` with the project of `SHOAL_EXPLORE_SEED`. The tests in `random` generate their steps.
 
 mod causes;
+mod changes;
 mod checks;
 mod deletions;
 mod disruption;

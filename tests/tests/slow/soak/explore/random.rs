@@ -1,6 +1,6 @@
 //! Runs generated rounds with consecutive seeds from `SHOAL_EXPLORE_SEED`, for `SHOAL_EXPLORE_SECONDS`.
 
-use super::{Round, STEPS, deletions, refactoring, report, setting};
+use super::{Round, STEPS, changes, deletions, refactoring, report, setting};
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,11 @@ fn rounds_of_refactoring_keep_the_data_or_report_the_loss() -> Result<()> {
 #[test]
 fn rounds_of_deletions_keep_every_record() -> Result<()> {
     run_rounds(deletions::run_seed)
+}
+
+#[test]
+fn rounds_of_changes_report_every_difference() -> Result<()> {
+    run_rounds(changes::run_seed)
 }
 
 /// Runs at least one round. A failed round does not stop the others.

@@ -13,6 +13,7 @@ use shoal_tests::{
 use std::{
     cell::RefCell,
     fmt, fs,
+    process::Command,
     time::{Duration, Instant},
 };
 use tempfile::NamedTempFile;
@@ -46,6 +47,8 @@ pub(super) struct Testbed {
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) has_succeeded: bool,
+    /// Whether the command has stopped for want of a confirmation.
+    pub(super) is_unconfirmed: bool,
     pub(super) stdout: String,
     pub(super) stderr: String,
 }
@@ -55,6 +58,7 @@ impl Outcome {
     pub(super) fn done() -> Self {
         Self {
             has_succeeded: true,
+            is_unconfirmed: false,
             stdout: String::new(),
             stderr: String::new(),
         }
@@ -93,14 +97,18 @@ impl RunningCommand {
         let stdout = fs::read_to_string(&self.stdout)?;
         let stderr = fs::read_to_string(&self.stderr)?;
         let status = status.with_context(|| format!("shoal {line}\n{stdout}{stderr}"))?;
-        let needs_force = status.code() == Some(2) && stderr.contains("give --force");
-        let is_refusal = needs_force || (status.code() == Some(1) && !stderr.trim().is_empty());
+        let names_flag = ["give --force", "give --accept-loss"]
+            .iter()
+            .any(|hint| stderr.contains(hint));
+        let is_unconfirmed = status.code() == Some(2) && names_flag;
+        let is_refusal = is_unconfirmed || (status.code() == Some(1) && !stderr.trim().is_empty());
         ensure!(
             status.success() || is_refusal,
             "shoal {line}: {status}\n{stdout}{stderr}"
         );
         Ok(Outcome {
             has_succeeded: status.success(),
+            is_unconfirmed,
             stdout,
             stderr,
         })
@@ -227,9 +235,13 @@ impl Testbed {
             .into_iter()
             .chain(line.split_whitespace())
             .collect();
+        self.spawn_command(self.client.shoal_command(&args), line)
+    }
+
+    /// Starts a command of the client. Errors call it `line`.
+    pub(super) fn spawn_command(&self, mut command: Command, line: &str) -> Result<RunningCommand> {
         let stdout = NamedTempFile::new_in(self.client.dir())?;
         let stderr = NamedTempFile::new_in(self.client.dir())?;
-        let mut command = self.client.shoal_command(&args);
         command.stdout(stdout.reopen()?).stderr(stderr.reopen()?);
         Ok(RunningCommand {
             process: Background(command.spawn()?),
