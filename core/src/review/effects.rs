@@ -4,8 +4,8 @@ use super::Transition;
 use crate::{
     data::volumes::{self, holds},
     model::{
-        Cluster, ClusterVolume, Node, Payload, PendingAction, Service, ServiceId, Stack, StaleReason, Task,
-        TaskState, UpdateState, VolumeOperation,
+        Cluster, ClusterVolume, Node, OperationKind, Payload, PendingAction, Service, ServiceId, Stack,
+        StaleReason, Task, TaskState, UpdateState, VolumeOperation,
     },
     plan::{
         dependencies::completion::has_completed,
@@ -343,7 +343,20 @@ impl Effects {
     fn add_operation(&mut self, change: &Transition<'_>, operation: &VolumeOperation) {
         let kind = operation.kind.name();
         for volume in &operation.volumes {
-            self.update("volume", &volume.name, vec![kind.to_owned()]);
+            let mut details = vec![kind.to_owned()];
+            // An undelete moves the earlier data to the trash instead.
+            if operation.kind.installs() && volume.deleted.is_none() {
+                let suffix = if operation.kind == OperationKind::Move {
+                    "moved"
+                } else {
+                    "before"
+                };
+                details.push(format!(
+                    "any earlier copy is kept as {}.{suffix}-TIME",
+                    volume.name
+                ));
+            }
+            self.update("volume", &volume.name, details);
         }
         if operation.kind.installs() {
             let view = change.after;

@@ -97,6 +97,10 @@ impl Report {
                     || self.turns_over("shop_db")
                     || self.says("service", "shop_purge", &["runs"])
             }
+            Fact::Listed("volume", name) if before.is_none() && name.starts_with(&format!("{VOLUME}.")) => {
+                let prefix = name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '-');
+                self.says("volume", VOLUME, &[prefix])
+            }
             Fact::Listed("image", name) => self
                 .changes
                 .iter()
