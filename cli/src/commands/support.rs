@@ -12,7 +12,7 @@ use shoal_core::{
     store::format::{self, PREVIOUS_RELEASE_NAME},
 };
 
-/// Returns whether the leader orders stops and restarts, and can plan a service's update. Both need a finalised upgrade.
+/// Returns whether the leader orders stops and restarts, and can plan the change of a service. Both need a finalised upgrade.
 pub(super) async fn has_safe_changes(connection: &Connection) -> Result<bool> {
     let version = connection.control().version(v1::VersionRequest {}).await;
     Ok(version.map_err(rpc_error)?.get_ref().entry_format >= format::SAFE_CHANGES)

@@ -307,6 +307,29 @@ fn the_leader_stops_a_dependency_after_its_dependents_unless_a_start_comes_first
 }
 
 #[test]
+fn a_restart_keeps_its_order_across_a_migration_that_it_leaves_alone() {
+    let mut world = cluster(1);
+    let spec = shop(|spec| {
+        let mut migrate = part(spec, "purge").clone();
+        migrate.name = "migrate".into();
+        migrate.automation.schedule = None;
+        migrate.depends_on = part(spec, "web").depends_on.clone();
+        part(spec, "web").depends_on[0].service = "migrate".into();
+        spec.services.insert(migrate.name.clone(), migrate);
+    });
+    run(&mut world, &deploy(spec));
+    let migration = stored(&world, "shop_migrate").clone();
+    let restart = ServiceChange::RestartInOrder {
+        options: StopOptions::default(),
+        is_rolling: false,
+    };
+    world.request(&change(&["db", "web"], restart)).unwrap();
+    let waiting = stored(&world, "shop_web").pending.as_ref().unwrap();
+    assert_eq!(waiting.after, [stored(&world, "shop_db").id.clone()].into());
+    assert_eq!(*stored(&world, "shop_migrate"), migration);
+}
+
+#[test]
 fn a_drain_names_the_services_that_stop_and_its_end_those_that_go_on() {
     let mut world = deployed();
     let findings = world.findings(&set_availability(&world, Availability::Drain));

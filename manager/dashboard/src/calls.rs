@@ -4,7 +4,7 @@
 //! waits as it would for a slow gRPC client.
 
 use crate::{
-    frames::{self, CallFrame},
+    frames::{self, AcceptedLoss, CallFrame},
     json::{self, Schema},
     login::request,
 };
@@ -13,7 +13,11 @@ use futures::{Stream, StreamExt as _};
 use http::Extensions;
 use prost_reflect::MethodDescriptor;
 use serde_json::Value;
-use shoal_api::limits::MAX_MESSAGE_BYTES;
+use shoal_api::{
+    limits::MAX_MESSAGE_BYTES,
+    review::{is_reviewed, set_gate},
+    v1,
+};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -87,7 +91,7 @@ impl Calls {
         let id = frame.id;
         let result = match (frame.call, self.open.get(&id)) {
             (Some(_), Some(_)) => return None,
-            (Some(name), None) => self.start(id, &name, frame.message),
+            (Some(name), None) => self.start(id, &name, frame.message, frame.accepted),
             (None, Some(call)) => {
                 call.window
                     .add_permits(usize::from(frame.ack && call.window.available_permits() < WINDOW));
@@ -107,7 +111,13 @@ impl Calls {
         Some(())
     }
 
-    fn start(&mut self, id: u64, name: &str, message: Option<Value>) -> Result<(), Status> {
+    fn start(
+        &mut self,
+        id: u64,
+        name: &str,
+        message: Option<Value>,
+        accepted: Vec<AcceptedLoss>,
+    ) -> Result<(), Status> {
         if self.open.len() >= MAX_CALLS {
             return Err(Status::resource_exhausted(format!(
                 "expected at most {MAX_CALLS} open calls"
@@ -129,7 +139,11 @@ impl Calls {
             window: Arc::clone(&window),
             output: self.output.clone(),
         };
-        let task = tokio::spawn(responder.run(self.routes.clone(), request(&self.identity, messages)));
+        let mut request = request(&self.identity, messages);
+        if is_reviewed(&path(&method)) {
+            set_gate(request.metadata_mut(), &gate(accepted));
+        }
+        let task = tokio::spawn(responder.run(self.routes.clone(), request));
         let call = OpenCall {
             requests: method.is_client_streaming().then_some(requests),
             method,
@@ -152,6 +166,24 @@ impl OpenCall {
             json::encode(self.method.input(), message)?,
             unread_bytes,
         )
+    }
+}
+
+fn path(method: &MethodDescriptor) -> String {
+    format!("/{}/{}", method.parent_service().full_name(), method.name())
+}
+
+/// Returns the gate of every write of a page: it refuses the losses that the user has not confirmed.
+fn gate(accepted: Vec<AcceptedLoss>) -> v1::ReviewGate {
+    let accepted = accepted.into_iter().map(|loss| v1::Finding {
+        level: v1::FindingLevel::Loss.into(),
+        code: loss.code,
+        subject: loss.subject,
+        message: String::new(),
+    });
+    v1::ReviewGate {
+        refuses: v1::FindingLevel::Loss.into(),
+        accepted: accepted.collect(),
     }
 }
 
@@ -186,11 +218,7 @@ impl Responder {
         routes: Routes,
         request: Request<impl Stream<Item = Bytes> + Send + 'static>,
     ) -> Result<(), Status> {
-        let path = format!(
-            "/{}/{}",
-            self.method.parent_service().full_name(),
-            self.method.name()
-        );
+        let path = path(&self.method);
         let mut client = Grpc::new(routes).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let mut responses = client
             .streaming(request, path.try_into().map_err(internal)?, RawCodec)

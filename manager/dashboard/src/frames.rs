@@ -22,10 +22,21 @@ pub(crate) struct CallFrame {
     pub(crate) id: u64,
     pub(crate) call: Option<String>,
     pub(crate) message: Option<Value>,
+    /// The losses of this call that the user has confirmed.
+    #[serde(default)]
+    pub(crate) accepted: Vec<AcceptedLoss>,
     #[serde(default)]
     pub(crate) ack: bool,
     #[serde(default)]
     pub(crate) cancel: bool,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct AcceptedLoss {
+    #[serde(default)]
+    pub(crate) code: String,
+    #[serde(default)]
+    pub(crate) subject: String,
 }
 
 pub(crate) fn ready(token: Option<&str>) -> String {

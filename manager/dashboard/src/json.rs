@@ -60,6 +60,14 @@ pub(crate) fn error(status: &Status) -> Value {
         .faults
         .iter()
         .map(|fault| json!({"field": fault.field, "message": fault.message}));
+    let findings = details.findings.iter().map(|finding| {
+        json!({
+            "level": finding.level().as_str_name(),
+            "code": finding.code,
+            "subject": finding.subject,
+            "message": finding.message,
+        })
+    });
     let fields = [
         ("code", json!(details.code().as_str_name())),
         ("field", json!(details.field)),
@@ -67,6 +75,7 @@ pub(crate) fn error(status: &Status) -> Value {
         ("hint", json!(details.hint)),
         ("requestId", json!(details.request_id)),
         ("faults", faults.collect()),
+        ("findings", findings.collect()),
     ];
     fields
         .into_iter()

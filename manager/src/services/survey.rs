@@ -66,6 +66,17 @@ impl Surveyor {
         Box::pin(self.write_with(author, author.scope.write(request), id, &SurveyOptions::default())).await
     }
 
+    /// Reviews a request and checks it against the caller's gate, but changes nothing.
+    pub(super) async fn plan(&self, author: &Author, request: Request) -> Result<Written, Status> {
+        let options = SurveyOptions {
+            is_plan: true,
+            ..SurveyOptions::default()
+        };
+        let written = Box::pin(self.write_with(author, author.scope.write(request), "", &options)).await?;
+        author.check(&written.findings)?;
+        Ok(written)
+    }
+
     /// Reviews a request that has the caller's limits and, unless it is a plan or its gate refuses it, carries it out.
     pub(super) async fn write_with(
         &self,

@@ -279,6 +279,30 @@ test("refuses a page of another origin", async (context) => {
   await tab.close();
 });
 
+test("asks before a loss, and changes nothing without a confirmation", async () => {
+  const file = `${process.env.HOME}/wiki.json`;
+  for (const allow of [undefined, ["192.0.2.0/24"]]) {
+    const routes = [{ host: "wiki.localhost", port: 8000, allow }];
+    const web = { image: "busybox:1", deploy: { replicas: 0 }, "x-shoal": { routes } };
+    fs.writeFileSync(file, JSON.stringify({ services: { web } }));
+    shoal("stack deploy --detach wiki -c", file);
+  }
+  const spec = () => JSON.stringify(JSON.parse(shoal("service inspect wiki_web"))[0].Spec);
+  await visit("stacks/wiki");
+  const question = page.getByRole("dialog", { name: "This change causes a loss" });
+  const rollBack = page.getByRole("dialog", { name: "Roll back" }).getByRole("button", { name: "Roll back" });
+  await button("Roll back").first().click();
+  await rollBack.click();
+  await question.getByText(/wiki\.localhost/).waitFor();
+  await question.getByRole("button", { name: "Cancel" }).click();
+  await page.getByRole("alert").getByText("The review refuses this change").waitFor();
+  assert.match(spec(), /192\.0\.2\.0/);
+  await rollBack.click();
+  await question.getByRole("button", { name: "Accept the loss" }).click();
+  await page.getByText("Applied to wiki").waitFor();
+  assert.doesNotMatch(spec(), /192\.0\.2\.0/);
+});
+
 test("drains and activates a node", async () => {
   await visit("nodes");
   await page.getByRole("link", { name: "three" }).click();

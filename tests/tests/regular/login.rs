@@ -174,6 +174,13 @@ fn a_login_serves_only_its_stack_until_it_is_shared() -> Result<()> {
     };
     succeeds(&host, &idle("shop_a", &shop, &["--with-registry-auth"]), "")?;
     succeeds(&host, &idle("shop_b", &shop, &[]), "")?;
+    let secrets = host.shoal(&["secret", "ls", "--quiet"])?;
+    let taken = idle("shop_b", &shop, &["--with-registry-auth"]);
+    fails(&host, &taken, "", "shop_b")?;
+    ensure!(
+        host.shoal(&["secret", "ls", "--quiet"])? == secrets,
+        "a refused command has stored its login"
+    );
     fails(&host, &idle("bank_a", &bank, &[]), "", "needs a login")?;
     succeeds(&host, &[&login[..], &["--share"]].concat(), password)?;
     succeeds(&host, &idle("bank_a", &bank, &[]), "")?;

@@ -1,4 +1,4 @@
-//! Measures `compose up` and `down` of a small project whose images are present, beside Docker Compose.
+//! Measures the `compose` commands that change a small project whose images are present, beside Docker Compose.
 
 use super::{
     cluster::Cluster,
@@ -10,9 +10,13 @@ use std::{env, fs, path::Path};
 
 const ROUNDS: usize = 10;
 
-const STEPS: [(&str, &[&str]); 3] = [
+const STEPS: [(&str, &[&str]); 7] = [
     ("`compose up -d` of three services", &["up", "-d"]),
     ("`compose up -d` without changes", &["up", "-d"]),
+    ("`compose run --rm`", &["run", "--rm", "-T", "once"]),
+    ("`compose restart`", &["restart"]),
+    ("`compose stop`", &["stop"]),
+    ("`compose start`", &["start"]),
     ("`compose down`", &["down"]),
 ];
 
@@ -22,11 +26,8 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let image = env::var("SHOAL_BENCH_DOCKER_IMAGE").unwrap_or_else(|_| "busybox".to_owned());
     let ours = cluster.dir.join("ours.yaml");
     let theirs = cluster.dir.join("theirs.yaml");
-    fs::write(&ours, project("image: 'hello:1', command: [stamp]"))?;
-    fs::write(
-        &theirs,
-        project(&format!("image: '{image}', command: [sleep, '999']")),
-    )?;
+    fs::write(&ours, project("hello:1", "stamp", "about"))?;
+    fs::write(&theirs, project(&image, "sleep, '999'", "'true'"))?;
     let mut times = STEPS.map(|_| Vec::new());
     let mut ratios = STEPS.map(|_| Vec::new());
     for _ in 0..ROUNDS {
@@ -58,13 +59,15 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Returns a project with a volume, in which two services depend on a third.
-fn project(program: &str) -> String {
+/// Returns a project with a volume, in which two services depend on a third. They run `server`, and `once` runs `job`.
+fn project(image: &str, server: &str, job: &str) -> String {
+    let program = format!("image: '{image}', command: [{server}]");
     format!(
         "services:
   db: {{{program}, stop_signal: SIGKILL, volumes: ['data:/data']}}
   web: {{{program}, stop_signal: SIGKILL, depends_on: [db]}}
   mail: {{{program}, stop_signal: SIGKILL, depends_on: [db]}}
+  once: {{image: '{image}', command: [{job}], depends_on: [db], profiles: [tools]}}
 volumes: {{data: {{}}}}
 "
     )

@@ -97,7 +97,7 @@ pub(super) async fn install(connection: &Connection, args: InstallArgs) -> Resul
     let request = v1::CreateServiceRequest {
         spec: Some(service.into()),
         request_id: request_id(),
-        no_resolve_image: false,
+        ..v1::CreateServiceRequest::default()
     };
     let response = connection.control().create_service(request).await;
     let response = response.map_err(rpc_error)?.into_inner();

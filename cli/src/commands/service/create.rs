@@ -61,12 +61,24 @@ pub(crate) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
     let connection = client.connect().await?;
     crate::commands::support::check(&connection, &[&spec]).await?;
     if with_registry_auth {
+        // The login is stored only once the gate has passed, so this review must do without it.
+        let plan = v1::CreateServiceRequest {
+            spec: Some(spec.clone().into()),
+            plan: true,
+            no_resolve_image: true,
+            ..v1::CreateServiceRequest::default()
+        };
+        if crate::commands::support::has_safe_changes(&connection).await? {
+            let response = connection.control().create_service(plan).await;
+            response.map_err(rpc_error)?;
+        }
         registry_login::send_to_cluster(&connection, [(spec.name.clone(), &spec)]).await?;
     }
     let request = v1::CreateServiceRequest {
         spec: Some(spec.into()),
         request_id: request_id(),
         no_resolve_image,
+        plan: false,
     };
     let response = connection
         .control()

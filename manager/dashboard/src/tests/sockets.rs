@@ -51,6 +51,29 @@ async fn a_failed_login_closes_the_socket() {
 }
 
 #[tokio::test]
+async fn every_write_has_a_gate_that_refuses_unconfirmed_losses() {
+    let mut rig = Rig::new();
+    let mut browser = rig.log_in().await;
+    let loss = json!({"code": "database-shared", "subject": "data"});
+    for (id, accepted) in [vec![], vec![loss]].into_iter().enumerate() {
+        browser
+            .send(json!({"id": id, "call": "Control/ScaleServices", "accepted": accepted}))
+            .await;
+        let call = rig.next_call().await;
+        let bytes = call.request.metadata().get_bin("shoal-gate-bin").unwrap();
+        let gate = v1::ReviewGate::decode(bytes.to_bytes().unwrap()).unwrap();
+        assert_eq!(gate.refuses(), v1::FindingLevel::Loss);
+        let found = gate
+            .accepted
+            .iter()
+            .map(|loss| json!({"code": loss.code, "subject": loss.subject}));
+        assert_eq!(Vec::from_iter(found), accepted);
+        drop(call);
+        assert_eq!(browser.receive().await, json!({"id": id, "end": true}));
+    }
+}
+
+#[tokio::test]
 async fn calls_use_the_json_mapping_and_free_their_ids() {
     let mut rig = Rig::new();
     let mut browser = rig.log_in().await;

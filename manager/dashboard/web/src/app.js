@@ -14,6 +14,7 @@ import { errorNotice, loading, notFound, notice, whenLoaded } from "./ui/element
 import { html } from "./ui/html.js";
 import { icon, iconButton } from "./ui/icons.js";
 import { useLazy } from "./ui/lazy.js";
+import { lossDialog } from "./ui/loss-dialog.js";
 import { toggleTheme } from "./ui/theme.js";
 import { toasts } from "./ui/toasts.js";
 
@@ -84,7 +85,8 @@ function Frame() {
       <div class="banner">${connectionNotice()}</div>
       ${cluster.isLoaded && session.user ? page : loading("Loading the cluster…")}
     </main>
-    ${actionDialog()}`;
+    ${actionDialog()}
+    ${lossDialog()}`;
 }
 
 /**

@@ -6,7 +6,7 @@
 use super::{ControlService, images, refusal_status};
 use crate::{
     access::{Caller, Peer},
-    services::{author::Author, survey::SurveyOptions},
+    services::author::Author,
 };
 use shoal_api::{convert::Malformed, v1};
 use shoal_core::{
@@ -87,7 +87,15 @@ impl ControlService {
         if !message.no_resolve_image {
             self.images.pin(&mut spec, None).await?;
         }
-        self.create_job_or_service(author, Request::CreateService { spec }, &message.request_id)
+        let request = Request::CreateService { spec };
+        if message.plan {
+            let written = self.surveyor.plan(author, request).await?;
+            return Ok(v1::CreateServiceResponse {
+                warnings: written.warnings(),
+                ..v1::CreateServiceResponse::default()
+            });
+        }
+        self.create_job_or_service(author, request, &message.request_id)
             .await
     }
 
@@ -179,19 +187,11 @@ impl ControlService {
             force: message.force,
         };
         let author = author.with_gate(Gate::of_client(message.known_format));
-        let options = SurveyOptions {
-            is_plan: message.plan,
-            ..SurveyOptions::default()
+        let written = if message.plan {
+            self.surveyor.plan(&author, request).await?
+        } else {
+            self.surveyor.write(&author, request, &message.request_id).await?
         };
-        let request = author.scope.write(request);
-        let written = Box::pin(
-            self.surveyor
-                .write_with(&author, request, &message.request_id, &options),
-        )
-        .await?;
-        if message.plan {
-            author.check(&written.findings)?;
-        }
         let revision = match &written.response {
             Response::Service { id } => self
                 .handle

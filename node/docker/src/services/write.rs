@@ -22,7 +22,10 @@ use shoal_api::{
     convert::error_details,
     v1::{self, ErrorCode},
 };
-use shoal_core::model::{Service, ServiceSpec, TaskSpec};
+use shoal_core::{
+    model::{Service, ServiceSpec, TaskSpec},
+    store::format,
+};
 use shoal_docker_json::{
     Dialect,
     container::image,
@@ -39,13 +42,18 @@ pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, A
         fields.insert("Name".to_owned(), random_name().into());
     }
     let spec = read_spec(body, &network_names(&app).await?)?;
-    store_login(&app, login.clone(), &spec).await?;
     let rpc = |spec: &ServiceSpec, no_resolve_image| v1::CreateServiceRequest {
         spec: Some(spec.clone().into()),
         request_id: request_id(),
         no_resolve_image,
+        plan: false,
     };
     let mut control = app.shoald.control();
+    let plan = v1::CreateServiceRequest {
+        plan: true,
+        ..rpc(&spec, true)
+    };
+    store_login(&app, login.clone(), &spec, control.create_service(plan)).await?;
     let mut result = control
         .create_service(rpc(&for_resolution(&app, &spec, login).await, false))
         .await;
@@ -83,7 +91,6 @@ pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, A
     )?;
     let mut spec = merge::apply_changes(&service.spec, &shown, &requested)?;
     let needs_resolution = update_image(&mut spec.task, &service.spec.task, &shown.task, &requested.task);
-    store_login(&app, login.clone(), &spec).await?;
     let rpc = |spec: &ServiceSpec, no_resolve_image| v1::UpdateServiceRequest {
         reference: service.id.to_string(),
         version,
@@ -91,12 +98,17 @@ pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, A
         no_resolve_image,
         ..v1::UpdateServiceRequest::replacing(spec.clone())
     };
+    let mut control = app.shoald.control();
+    let plan = v1::UpdateServiceRequest {
+        plan: true,
+        ..rpc(&spec, true)
+    };
+    store_login(&app, login.clone(), &spec, control.update_service(plan)).await?;
     let first = match needs_resolution {
         Resolution::Requested => rpc(&for_resolution(&app, &spec, login).await, false),
         Resolution::Tag => rpc(&without_digest(&spec), false),
         Resolution::None => rpc(&spec, spec.task == service.spec.task),
     };
-    let mut control = app.shoald.control();
     let mut result = control.update_service(first).await;
     let image_warning = result.as_ref().err().and_then(image_error);
     if image_warning.is_some() {
@@ -225,17 +237,29 @@ async fn network_names(app: &App) -> Result<BTreeMap<String, String>, ApiError> 
         .collect())
 }
 
-/// Stores the request's registry credentials in the cluster, for the nodes that pull the spec's image.
-async fn store_login(app: &App, login: Option<Vec<u8>>, spec: &ServiceSpec) -> Result<(), ApiError> {
-    if let Some(login) = login_for(login, &spec.task.container.image) {
-        let rpc = v1::KeepLoginRequest {
-            login: Some(login),
-            services: vec![spec.name.clone()],
-            is_shared: false,
-            request_id: request_id(),
-        };
-        app.shoald.images().keep_login(rpc).await?;
+/// Stores the client's login for the nodes, unless `plan`, a dry run of the request, is refused.
+async fn store_login<T>(
+    app: &App,
+    login: Option<Vec<u8>>,
+    spec: &ServiceSpec,
+    plan: impl Future<Output = Result<T, tonic::Status>>,
+) -> Result<(), ApiError> {
+    let Some(login) = login_for(login, &spec.task.container.image) else {
+        return Ok(());
+    };
+    // A leader of the previous release would carry out the plan.
+    let version = app.shoald.control().version(v1::VersionRequest {}).await?;
+    if version.get_ref().entry_format >= format::SAFE_CHANGES {
+        plan.await
+            .map_err(|status| swarm_error(status, "service", &spec.name))?;
     }
+    let rpc = v1::KeepLoginRequest {
+        login: Some(login),
+        services: vec![spec.name.clone()],
+        is_shared: false,
+        request_id: request_id(),
+    };
+    app.shoald.images().keep_login(rpc).await?;
     Ok(())
 }
 

@@ -1,5 +1,7 @@
 // Multiplexes calls and streams over the session's WebSocket.
 
+import { confirmLosses, question } from "./losses.js";
+
 /** @typedef {{id: number, message?: unknown, error?: api.ErrorDetails}} CallFrame */
 
 /** The delay before an interrupted stream is opened again. */
@@ -27,11 +29,12 @@ let lastId = 0;
  * @param {api.Requests[M]} request
  * @param {(message: api.Responses[M]) => unknown} onMessage
  * @param {(error?: api.ErrorDetails) => void} onEnd
+ * @param {api.Finding[]} [accepted] The losses that the user has confirmed.
  */
-export function stream(method, request, onMessage, onEnd) {
+export function stream(method, request, onMessage, onEnd, accepted) {
   const id = ++lastId;
   open.set(id, { onMessage, onEnd });
-  if (socket) send(id, { call: method, message: request });
+  if (socket) send(id, { call: method, message: request, accepted });
   else queueMicrotask(() => end(id, DISCONNECTED));
   return {
     /** @param {api.Requests[M]} message */
@@ -45,13 +48,39 @@ export function stream(method, request, onMessage, onEnd) {
 
 /**
  * Returns the response, with the batches of a streamed list joined. Rejects with `api.ErrorDetails`.
+ * If the leader refuses a write because of losses, the user is asked, and the write is sent again once they are confirmed.
  * @template {api.Method} M
  * @param {M} method
  * @param {api.Requests[M]} request
  * @param {AbortSignal} [signal] Cancels the call, whose promise then stays pending.
  * @returns {Promise<api.Responses[M]>}
  */
-export function call(method, request, signal) {
+export async function call(method, request, signal) {
+  /** @type {api.Finding[]} */
+  const accepted = [];
+  for (;;) {
+    try {
+      return await callOnce(method, request, accepted, signal);
+    } catch (error) {
+      const losses = /** @type {api.ErrorDetails} */ ((error).findings ?? []).filter(
+        ({ level, code, subject }) =>
+          level === "FINDING_LEVEL_LOSS" && !accepted.some((old) => old.code === code && old.subject === subject),
+      );
+      if (losses.length === 0 || !(await confirmLosses(losses))) throw error;
+      accepted.push(...losses.map(({ code, subject }) => ({ code, subject })));
+    }
+  }
+}
+
+/**
+ * @template {api.Method} M
+ * @param {M} method
+ * @param {api.Requests[M]} request
+ * @param {api.Finding[]} accepted
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<api.Responses[M]>}
+ */
+function callOnce(method, request, accepted, signal) {
   return new Promise((resolve, reject) => {
     /** @type {any} */
     const response = {};
@@ -61,11 +90,13 @@ export function call(method, request, signal) {
         response[key] = Array.isArray(response[key]) ? response[key].concat(value) : value;
       }
     };
-    const { cancel } = stream(method, request, merge, (error) => {
+    /** @param {api.ErrorDetails} [error] */
+    const onEnd = (error) => {
       signal?.removeEventListener("abort", cancel);
       if (error) reject(error);
       else resolve(response);
-    });
+    };
+    const { cancel } = stream(method, request, merge, onEnd, accepted);
     signal?.addEventListener("abort", cancel);
   });
 }
@@ -98,6 +129,8 @@ export function follow(method, request, onMessage, onEnd) {
  */
 export function setSocket(next) {
   socket = next;
+  // The next socket may be another user's.
+  question?.answer(false);
   for (const id of Array.from(open.keys())) end(id, DISCONNECTED);
 }
 

@@ -210,6 +210,12 @@ impl<'a> Changer<'a> {
         let outcome = self
             .testbed
             .finish_command(self.testbed.spawn_command(command, line)?)?;
+        // Otherwise a round could pass without reaching the cluster.
+        ensure!(
+            !outcome.stderr.contains("in the compose file\n"),
+            "the operator has written an invalid file: {}",
+            outcome.stderr
+        );
         let text = client.read_file(REPORT)?;
         let said = Report::parse(&text).with_context(|| format!("the report of `{line}`"))?;
         let now = Observation::at_rest(self.testbed).with_context(|| format!("after `{line}`"))?;

@@ -96,7 +96,6 @@ impl Checkout {
 
     fn compose(&self) -> Value {
         let has = |part| self.parts.contains(&part);
-        let office = |part| Vec::from_iter(has(part).then_some(OFFICE));
         let mut web = server(
             "web",
             if has(Part::SecondReplica) { 2 } else { 1 },
@@ -108,10 +107,13 @@ impl Checkout {
                 "configs": ["note"],
                 "ports": ["8080:80"],
                 "depends_on": {"migrate": {"condition": "service_completed_successfully"}},
-                "x-shoal": {"routes": [{"host": "shop.test", "port": 80, "tls": "off"}], "publish_from": office(Part::PublishFrom)},
+                "x-shoal": {"routes": [{"host": "shop.test", "port": 80, "tls": "off"}]},
             }),
         );
         web["environment"]["MODE"] = "${MODE}".into();
+        if has(Part::PublishFrom) {
+            web["x-shoal"]["publish_from"] = json!([OFFICE]);
+        }
         let port = if has(Part::LoopbackPort) {
             "127.0.0.1:5432:80"
         } else {
@@ -144,7 +146,10 @@ impl Checkout {
             "configs": {"note": {"file": "note"}},
         });
         if has(Part::Admin) {
-            let route = json!({"host": "shop.test", "path": "/admin", "port": 80, "tls": "off", "allow": office(Part::AllowList)});
+            let mut route = json!({"host": "shop.test", "path": "/admin", "port": 80, "tls": "off"});
+            if has(Part::AllowList) {
+                route["allow"] = json!([OFFICE]);
+            }
             let profiles = Vec::from_iter(has(Part::AdminProfile).then_some("tools"));
             file["services"]["admin"] = server(
                 "admin",
