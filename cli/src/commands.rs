@@ -160,14 +160,14 @@ pub(crate) async fn run(
         mut command,
     }: Arguments,
 ) -> Result<()> {
-    let report = journal.open()?;
+    journal.open()?;
     let result = async {
         let client = Box::pin(short_names::resolve(host, &mut command)).await?;
         Box::pin(dispatch(client, command)).await
     };
     // A command that has failed may have changed something too.
     let result = Box::pin(result).await;
-    let saved = report.save();
+    let saved = crate::journal::save();
     result.and(saved)
 }
 

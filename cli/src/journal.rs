@@ -14,19 +14,15 @@ use shoal_api::v1::{self, FindingLevel, StackAction};
 use std::{
     collections::BTreeSet,
     fs::File,
+    io::{self, Seek as _, Write as _},
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-static JOURNAL: Mutex<Journal> = Mutex::new(Journal {
-    accepts_losses: false,
-    flag: "--accept-loss",
-    shown: BTreeSet::new(),
-    findings: Vec::new(),
-    confirmed: Vec::new(),
-    changes: Vec::new(),
-    planned: Vec::new(),
-});
+/// Maximum number of changes and findings up to which the report is rewritten after each, in case the command is interrupted.
+const MAX_INTERIM_ENTRIES: usize = 1000;
+
+static JOURNAL: Mutex<Journal> = Mutex::new(Journal::EMPTY);
 
 // The global flags of the journal.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -48,9 +44,6 @@ pub(crate) struct Force {
     force: bool,
 }
 
-/// The file of `--report`.
-pub(crate) struct Report(Option<File>);
-
 struct Journal {
     accepts_losses: bool,
     /// The flag with which this command accepts losses.
@@ -63,16 +56,21 @@ struct Journal {
     changes: Vec<v1::Effect>,
     /// The effects of the last dry run, unless the real request has followed.
     planned: Vec<v1::Effect>,
+    /// The file of `--report`.
+    file: Option<File>,
 }
 
 impl JournalArgs {
     /// Applies the flags. The report's file is created first, so that a bad path changes nothing.
-    pub(crate) fn open(&self) -> Result<Report> {
-        journal().accepts_losses = self.accept_loss;
+    pub(crate) fn open(&self) -> Result<()> {
         let create = |path: &PathBuf| {
             File::create(path).with_context(|| format!("cannot create the report {}", path.display()))
         };
-        Ok(Report(self.report.as_ref().map(create).transpose()?))
+        let mut journal = journal();
+        journal.accepts_losses = self.accept_loss;
+        journal.file = self.report.as_ref().map(create).transpose()?;
+        journal.save_interim();
+        Ok(())
     }
 }
 
@@ -82,18 +80,51 @@ impl Force {
     }
 }
 
-impl Report {
-    pub(crate) fn save(self) -> Result<()> {
-        let Some(file) = self.0 else { return Ok(()) };
-        let journal = journal();
-        let report = json!({
-            "Changes": Vec::from_iter(journal.changes.iter().map(effect_json)),
-            "Planned": Vec::from_iter(journal.planned.iter().map(effect_json)),
-            "Findings": Vec::from_iter(journal.findings.iter().map(finding_json)),
-        });
-        std::io::Write::write_all(&mut &file, format!("{report:#}\n").as_bytes())
-            .context("cannot write the report")
+impl Journal {
+    const EMPTY: Self = Self {
+        accepts_losses: false,
+        flag: "--accept-loss",
+        shown: BTreeSet::new(),
+        findings: Vec::new(),
+        confirmed: Vec::new(),
+        changes: Vec::new(),
+        planned: Vec::new(),
+        file: None,
+    };
+
+    /// Rewrites the report if it is a regular file. Any error is left for the last write to report.
+    fn save_interim(&self) {
+        let is_small = self.changes.len() + self.findings.len() <= MAX_INTERIM_ENTRIES;
+        if let Some(file) = &self.file
+            && is_small
+            && is_regular(file)
+        {
+            drop(self.write(file, false));
+        }
     }
+
+    fn write(&self, mut file: &File, has_ended: bool) -> io::Result<()> {
+        let report = json!({
+            "Changes": Vec::from_iter(self.changes.iter().map(effect_json)),
+            "Planned": Vec::from_iter(self.planned.iter().map(effect_json)),
+            "Findings": Vec::from_iter(self.findings.iter().map(finding_json)),
+            "Ended": has_ended,
+        });
+        let text = format!("{report:#}\n");
+        if !is_regular(file) {
+            return file.write_all(text.as_bytes());
+        }
+        file.rewind()?;
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)
+    }
+}
+
+/// Writes the complete report, if there is one.
+pub(crate) fn save() -> Result<()> {
+    let journal = journal();
+    let written = journal.file.iter().try_for_each(|file| journal.write(file, true));
+    written.context("cannot write the report")
 }
 
 /// Records that the command accepts losses with `--force`, and whether the user has given that.
@@ -121,16 +152,19 @@ pub(crate) fn add_review(review: v1::Review) {
         journal.planned.clear();
         journal.changes.extend(review.effects);
     }
+    journal.save_interim();
 }
 
 /// Records a change that a node has made without the leader.
 pub(crate) fn record(kind: &str, name: &str, action: StackAction, detail: &str) {
-    journal().changes.push(v1::Effect {
+    let mut journal = journal();
+    journal.changes.push(v1::Effect {
         kind: kind.to_owned(),
         name: name.to_owned(),
         action: action.into(),
         details: Vec::from_iter((!detail.is_empty()).then(|| detail.to_owned())),
     });
+    journal.save_interim();
 }
 
 /// Returns the names of the objects of this kind that the command has removed so far.
@@ -156,6 +190,12 @@ pub(crate) fn show(finding: v1::Finding) {
     };
     note_line(&format!("shoal: {level}: {}", finding.message));
     journal.findings.push(finding);
+    journal.save_interim();
+}
+
+/// Shows and records a warning that has no code.
+pub(crate) fn warn(message: impl Into<String>) {
+    show(warning(message.into()));
 }
 
 /// Returns a warning that has no code.
@@ -209,6 +249,10 @@ fn journal() -> MutexGuard<'static, Journal> {
     JOURNAL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn is_regular(file: &File) -> bool {
+    file.metadata().is_ok_and(|metadata| metadata.is_file())
+}
+
 fn effect_json(effect: &v1::Effect) -> Value {
     let action = match effect.action() {
         StackAction::Create => "create",
@@ -225,4 +269,29 @@ fn finding_json(finding: &v1::Finding) -> Value {
         FindingLevel::Loss => "loss",
     };
     json!({"Level": level, "Code": finding.code, "Subject": finding.subject, "Message": finding.message})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_report_is_valid_after_each_change_and_says_whether_the_command_has_ended() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = || serde_json::from_slice::<Value>(&std::fs::read(&file).unwrap()).unwrap();
+        let mut journal = Journal {
+            file: Some(file.reopen().unwrap()),
+            ..Journal::EMPTY
+        };
+        journal.planned.push(v1::Effect::default());
+        journal.save_interim();
+        assert_eq!(read()["Ended"], false);
+        assert_eq!(read()["Planned"].as_array().unwrap().len(), 1);
+        journal.planned.clear();
+        journal.write(file.as_file(), true).unwrap();
+        assert_eq!(
+            read(),
+            json!({"Changes": [], "Planned": [], "Findings": [], "Ended": true})
+        );
+    }
 }

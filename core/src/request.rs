@@ -68,7 +68,7 @@ use crate::{
     },
     plan::allocator::TableProgress,
     request::rejection::{Rejection, RejectionCode},
-    review::{Gate, Transition, quotas},
+    review::{Finding, FindingCode, Gate, Transition, quotas},
     store::{Change, Object, StoreView, format, resolve::ContainerScope, transfer::NodeContainers},
 };
 pub use alert::AlertChange;
@@ -88,8 +88,9 @@ pub use pause::UpdateTarget;
 pub use response::{Response, StackAction, StackChange, StackNetworkChange, StackSettingChange};
 pub use routing::RoutingChange;
 use service::ServiceUpdate;
+pub(crate) use service_run::is_active as is_active_run;
 pub use service_run::{RunOptions, RunSource};
-pub use stack::{DeployOptions, DownOptions, ProjectClaim};
+pub use stack::{DeployOptions, DownOptions, ProjectClaim, review_claim};
 use transaction::Transaction;
 pub use trust::{MAX_APPROVED_IMAGES, TrustChange};
 pub use user::UserChange;
@@ -427,7 +428,7 @@ pub fn plan(
     };
     cluster_backup::check_hold(view, request)?;
     let mut tx = Transaction::new(view, ctx);
-    let mut response = write(&mut tx, request)?;
+    let mut response = write(&mut tx, request).map_err(|rejection| with_owner(rejection, &tx.findings))?;
     volume_owners::record(&mut tx)?;
     automation::wake_for_sidecars(&mut tx);
     lifecycle::finish_scaling(&mut tx);
@@ -444,13 +445,7 @@ pub fn plan(
     if let Some(known) = gate.and_then(|gate| gate.client_format) {
         format::check_client(view, &changes, known)?;
     }
-    privileges::check(view, &changes)?;
-    replicas::check(view, &changes)?;
-    route_conflicts::check(view, &after, &changes)?;
-    hook::check_references(view, &after)?;
-    user_namespaces::check_sharing(view, &after, &changes)?;
-    affinity_conflicts::check(view, &after, &changes)?;
-    second_writers::check(view, &after, request, &changes)?;
+    check_conflicts(view, &after, request, &changes).map_err(|rejection| with_owner(rejection, &findings))?;
     if changes.len() > MAX_CHANGES {
         return Err(Rejection::new(
             RejectionCode::TooLarge,
@@ -471,6 +466,33 @@ pub fn plan(
     gate.check(&review.findings)?;
     let response = Box::new(response);
     Ok((changes, Response::Reviewed { response, review }))
+}
+
+/// Checks the rules that concern several objects.
+fn check_conflicts(
+    before: &StoreView,
+    after: &StoreView,
+    request: &Request,
+    changes: &[Change],
+) -> Result<(), Rejection> {
+    privileges::check(before, changes)?;
+    replicas::check(before, changes)?;
+    route_conflicts::check(before, after, changes)?;
+    hook::check_references(before, after)?;
+    user_namespaces::check_sharing(before, after, changes)?;
+    affinity_conflicts::check(before, after, changes)?;
+    second_writers::check(before, after, request, changes)
+}
+
+/// Replaces the advice of a rejection if the stack is another project's, since following it would change that project.
+fn with_owner(rejection: Rejection, findings: &[Finding]) -> Rejection {
+    match findings
+        .iter()
+        .find(|finding| finding.code == FindingCode::OtherProject)
+    {
+        Some(finding) => rejection.with_hint(&finding.message),
+        None => rejection,
+    }
 }
 
 fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Rejection> {

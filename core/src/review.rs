@@ -26,7 +26,7 @@ pub use effects::Effect;
 pub use finding::{Finding, FindingCode, Gate, Level};
 
 use crate::{
-    model::{Service, Stack},
+    model::{Service, Stack, StackSpec},
     store::{Change, Object, ObjectKey, StoreView, resolve},
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -46,6 +46,8 @@ pub enum Intent<'a> {
         stack: &'a str,
         /// The file's services that stay as they are, or are not deployed.
         left_out: Option<&'a BTreeSet<String>>,
+        /// The file, which lacks the services of inactive profiles.
+        file: &'a StackSpec,
     },
     /// Has a reference to the stack.
     RollBackStack(&'a str),
@@ -142,6 +144,7 @@ impl<'a> Transition<'a> {
         let Intent::Deploy {
             stack,
             left_out: Some(left_out),
+            ..
         } = self.intent
         else {
             return false;

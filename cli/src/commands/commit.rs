@@ -56,7 +56,7 @@ pub(crate) async fn run(client: &Client, args: CommitArgs) -> Result<()> {
     let target = resolver.resolve(&args.container).await?;
     let request = v1::ContainerCommitRequest {
         container: target.container,
-        reference: args.reference,
+        reference: args.reference.clone(),
         author: args.author,
         message: args.message,
         configs: Vec::new(),
@@ -65,6 +65,11 @@ pub(crate) async fn run(client: &Client, args: CommitArgs) -> Result<()> {
     };
     let image = target.connection.local().container_commit(request).await;
     let id = image.map_err(rpc_error)?.into_inner().id;
-    crate::journal::record("image", &id, v1::StackAction::Create, "");
+    let name = if args.reference.is_empty() {
+        &id
+    } else {
+        &args.reference
+    };
+    crate::journal::record("image", name, v1::StackAction::Create, &id);
     print(&format!("{id}\n"))
 }

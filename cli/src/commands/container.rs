@@ -269,8 +269,8 @@ pub(crate) async fn rm(client: &Client, args: RmArgs) -> Result<()> {
             && let Some((container, _)) = &found
             && let Err(error) = keep_anonymous_volumes(&holder, &container.id).await
         {
-            note(&format!(
-                "shoal: warning: the anonymous volumes of {name} go to the trash, because they cannot be kept: {error:#}"
+            crate::journal::warn(format!(
+                "the anonymous volumes of {name} go to the trash, because they cannot be kept: {error:#}"
             ));
         }
         let request = v1::RemoveContainerRequest {

@@ -6,7 +6,7 @@
 mod content;
 mod create;
 mod inspect;
-mod ls;
+pub(crate) mod ls;
 mod prune;
 mod rm;
 mod update;

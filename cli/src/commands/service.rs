@@ -151,11 +151,7 @@ impl WaitArgs {
 
 /// Prints the warnings in a manager's response.
 pub(crate) fn print_warnings(warnings: &[String]) {
-    warnings
-        .iter()
-        .cloned()
-        .map(crate::journal::warning)
-        .for_each(crate::journal::show);
+    warnings.iter().for_each(crate::journal::warn);
 }
 
 pub(crate) fn print_notes(notes: &[String]) {

@@ -3,12 +3,7 @@
 //! Each omission is a warning with its remedy. With `--strict`, any omission fails the command.
 
 use super::Progress;
-use crate::{
-    connect::Connection,
-    failure::hinted,
-    output::{note_line, one_line},
-    response::rpc_error,
-};
+use crate::{connect::Connection, failure::hinted, response::rpc_error};
 use anyhow::Result;
 use shoal_api::v1;
 use shoal_core::model::{PortMode, WaitCode};
@@ -24,7 +19,7 @@ impl Omissions {
     /// Prints the warnings. If `strict`, fails on any, with `consequence` as the hint.
     pub(crate) fn report(&self, strict: bool, consequence: &str) -> Result<()> {
         for message in &self.0 {
-            note_line(&format!("shoal: warning: {}", one_line(message)));
+            crate::journal::warn(message);
         }
         let count = self.0.len();
         if !strict || count == 0 {

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(super) struct AutomationFlags {
     #[command(flatten)]
     schedule: ScheduleFlags,
-    /// Remove the schedule; the job then runs once, like any other job
+    /// Remove the schedule; the job then does not run until `job run`
     #[arg(long, conflicts_with = "ScheduleFlags")]
     no_schedule: bool,
     #[command(flatten)]

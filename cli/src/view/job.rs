@@ -34,7 +34,7 @@ pub(crate) fn listing(summaries: &[Summary], now: WallTime) -> Listing {
         let spec = &summary.service.spec;
         let status = &summary.service.automation.job;
         let cron = spec.automation.schedule.as_ref().map(|schedule| &schedule.cron);
-        let next_at = if status.suspended {
+        let next_at = if status.suspended || summary.service.is_stopped() {
             None
         } else {
             cron.and_then(|cron| cron.next_after(status.handled_until))
@@ -54,6 +54,7 @@ pub(crate) fn listing(summaries: &[Summary], now: WallTime) -> Listing {
         };
         let next = match next_at {
             Some(at) => format!("in {}", human_duration(at.since(now)).to_lowercase()),
+            None if summary.service.is_stopped() => "stopped".to_owned(),
             None if cron.is_some() && status.suspended => "suspended".to_owned(),
             None if status.on_demand => "on demand".to_owned(),
             None => String::new(),

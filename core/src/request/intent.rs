@@ -12,10 +12,12 @@ impl Request {
             | Self::AsUser { request, .. } => request.intent(),
             Self::DeployStack { spec, .. } => Intent::Deploy {
                 stack: &spec.name,
+                file: spec,
                 left_out: None,
             },
             Self::DeployProject { spec, options } => Intent::Deploy {
                 stack: &spec.name,
+                file: spec,
                 left_out: Some(&options.skipped),
             },
             Self::RollbackStack { reference, .. } => Intent::RollBackStack(reference),

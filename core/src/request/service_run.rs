@@ -100,7 +100,7 @@ pub(super) fn start(
 }
 
 /// Returns whether this is a run that has not ended. A deploy leaves it alone.
-pub(super) fn is_active(view: &StoreView, job: &Service) -> bool {
+pub(crate) fn is_active(view: &StoreView, job: &Service) -> bool {
     job.spec.lifecycle.run_of.is_some()
         && !view
             .tasks_of_service(&job.id)

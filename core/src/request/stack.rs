@@ -15,7 +15,7 @@ mod report;
 
 pub(super) use inactive::add_private_objects;
 pub use options::DeployOptions;
-pub use origin::ProjectClaim;
+pub use origin::{ProjectClaim, review_claim};
 pub use removal::DownOptions;
 pub(super) use removal::{remove, take_down};
 pub(super) use report::complete_report;

@@ -98,6 +98,7 @@ impl<'a> DataReview<'a> {
             old_services: before.services_of_stack(&stack.id).map(AsRef::as_ref).collect(),
             intent: Intent::Deploy {
                 stack: &stack.spec.name,
+                file: &stack.spec,
                 left_out: None,
             },
         })

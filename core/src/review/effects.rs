@@ -2,7 +2,7 @@
 
 use super::Transition;
 use crate::{
-    data::volumes::{self, holds},
+    data::volumes::{self, holds, remote},
     model::{
         Cluster, ClusterVolume, Node, OperationKind, Payload, PendingAction, Service, ServiceId, Stack,
         StaleReason, Task, TaskState, UpdateState, VolumeOperation,
@@ -52,6 +52,7 @@ pub(super) fn of(change: &Transition<'_>) -> Vec<Effect> {
         }
     }
     effects.add_released(change);
+    effects.add_new_volumes(change);
     effects.0.into_values().collect()
 }
 
@@ -120,6 +121,22 @@ impl Effects {
             let old = change.before.service(&service.id);
             if old.is_some_and(|old| is_unfinished(change.before, old)) {
                 self.add_tasks_of(view, &service.id, RELEASED);
+            }
+        }
+    }
+
+    /// Adds the volumes that no node has, and that the first task of a service will create.
+    fn add_new_volumes(&mut self, change: &Transition<'_>) {
+        let names = |service: &'_ Service| {
+            BTreeSet::from_iter(volumes::raw_volume_names(&service.spec.task.container).cloned())
+        };
+        for service in change.written() {
+            let old = change.before.service(&service.id);
+            let known = old.map(|old| names(old)).unwrap_or_default();
+            for name in names(service).difference(&known) {
+                if !remote::exists(change.before, name) {
+                    self.add("volume", name, StackAction::Create, Vec::new());
+                }
             }
         }
     }
@@ -219,6 +236,9 @@ impl Effects {
 
     fn add_service(&mut self, change: &Transition<'_>, old: &Service, new: &Service) {
         let mut details = differences::between_specs(&spec_when_started(old), &spec_when_started(new));
+        if old.spec.name != new.spec.name {
+            details.push(format!("name: {} -> {}", old.spec.name, new.spec.name));
+        }
         let updated = new.payloads.iter().filter(|key| !old.payloads.contains(key));
         let contents = updated.filter_map(|key| change.after.payload(&key.payload));
         details.extend(
@@ -414,6 +434,11 @@ fn activities(old: &Service, new: &Service) -> impl Iterator<Item = &'static str
         (
             was.active_run().is_some() && is.active_run().is_none(),
             "its run ends",
+        ),
+        (is.on_demand && !was.on_demand, "waits to be run on demand"),
+        (
+            was.on_demand && !is.on_demand,
+            "no longer waits to be run on demand",
         ),
         (is.suspended && !was.suspended, "its schedule is suspended"),
         (was.suspended && !is.suspended, "its schedule is resumed"),

@@ -1,6 +1,6 @@
 //! Finds the routes that a deploy removes, and the paths that more clients can reach after a request than before.
 
-use super::{Finding, FindingCode, Level, Transition, ports::admits_all_of};
+use super::{Finding, FindingCode, Intent, Level, Transition, ports::admits_all_of};
 use crate::{
     model::{ANY_HOST, HttpRoute, Protocol, Service},
     routing::routes,
@@ -13,6 +13,7 @@ struct Sites<'a>(BTreeMap<&'a str, Vec<(&'a Service, &'a HttpRoute)>>);
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
     let mut findings = opened_paths(change);
+    findings.extend(left_out_paths(change));
     if change.stack.is_some() {
         let kept = BTreeSet::from_iter(change.written().flat_map(routes::of_service).map(HttpRoute::key));
         let removed = change
@@ -112,6 +113,38 @@ fn opened_paths(change: &Transition<'_>) -> Vec<Finding> {
         }
     }
     findings.into_values().collect()
+}
+
+/// Finds the paths that the file protects, but that go to another route because their own service is not deployed.
+fn left_out_paths(change: &Transition<'_>) -> Vec<Finding> {
+    let Intent::Deploy {
+        left_out: Some(left_out),
+        file,
+        ..
+    } = change.intent
+    else {
+        return Vec::new();
+    };
+    let services = left_out.iter().filter_map(|key| file.services.get_key_value(key));
+    let declared = Vec::from_iter(
+        services.flat_map(|(key, spec)| spec.routing.routes.iter().map(move |route| (key, route))),
+    );
+    if declared.is_empty() {
+        return Vec::new();
+    }
+    let [before, after] = [change.before, change.after].map(Sites::of);
+    let open = declared.into_iter().filter_map(|(key, route)| {
+        let (service, other) = after.serving(&route.host, &route.path)?;
+        let loss = describe_loss(route, other)?;
+        // `opened_paths` has compared a path that was served before.
+        before.serving(&route.host, &route.path).is_none().then(|| {
+            let name = &service.spec.name;
+            let message =
+                format!("{key} is left out, so {route} goes to {name} and {loss}; deploy {key} too");
+            FindingCode::RouteUnprotected.about(subject(route), message)
+        })
+    });
+    open.collect()
 }
 
 fn describe_loss(old: &HttpRoute, new: &HttpRoute) -> Option<&'static str> {

@@ -6,6 +6,7 @@ use super::{Finding, FindingCode, Transition, data::is_system, renames};
 use crate::{
     data::volumes::{self, anonymous, databases, is_node_local, replicas, writers::writable_mounts},
     model::{DataName, Mode, Mount, MountSource, Service, StartCondition, UpdateOrder},
+    request,
     store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,13 +18,19 @@ struct Writer<'a> {
     mount: &'a Mount,
 }
 
+impl Writer<'_> {
+    fn is_run(&self) -> bool {
+        self.service.spec.lifecycle.run_of.is_some()
+    }
+}
+
 type WritersByData<'a> = BTreeMap<&'a str, Vec<Writer<'a>>>;
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
     let mut findings = Vec::from_iter(change.written().filter_map(|service| untied(change, service)));
     let touched = change
         .written()
-        .flat_map(|service| writers_in(service).map(|(data, _)| data));
+        .flat_map(|service| writers_in(change.after, service).map(|(data, _)| data));
     let touched = BTreeSet::from_iter(touched);
     if !touched.is_empty() {
         let [before, after] = [change.before, change.after].map(|view| writers_of(view, &touched));
@@ -62,7 +69,9 @@ fn of_data(change: &Transition<'_>, data: &str, old: &[Writer<'_>], new: &[Write
     if DataName::parse(data).is_folder() {
         return None;
     }
-    let cause = describe_growth(change, data, (old, new), false)?;
+    let [old, new] =
+        [old, new].map(|all| Vec::from_iter(all.iter().copied().filter(|writer| !writer.is_run())));
+    let cause = describe_growth(change, data, (&old, &new), false)?;
     Some(FindingCode::SecondWriter.about(
         data,
         format!("{subject} gets a second writer, which suits plain files but no database: {cause}"),
@@ -99,10 +108,18 @@ fn describe_growth(
         let other = new.iter().find(|other| can_meet(change.after, added, other));
         if let (true, Some(other)) = (exists, other) {
             let name = &added.service.spec.name;
-            return Some(format!(
-                "{name} and {} both write to it; mount it read-only where that is enough",
-                other.service.spec.name
-            ));
+            let other_name = &other.service.spec.name;
+            return Some(if added.is_run() {
+                format!(
+                    "the run starts a second server beside {other_name}; give it another command, or stop {other_name} first"
+                )
+            } else if other.is_run() {
+                format!(
+                    "{name} starts beside the run {other_name}; end that with `shoal service rm {other_name}`"
+                )
+            } else {
+                format!("{name} and {other_name} both write to it; mount it read-only where that is enough")
+            });
         }
     }
     let overlapping = new.iter().find(|writer| {
@@ -181,7 +198,7 @@ fn writers_of<'a>(view: &'a StoreView, wanted: &BTreeSet<&str>) -> WritersByData
     let mut by_data = WritersByData::new();
     let mut all = Vec::from_iter(
         view.services()
-            .flat_map(|service| writers_in(service))
+            .flat_map(|service| writers_in(view, service))
             .filter(|(data, _)| wanted.contains(data)),
     );
     all.sort_by_key(|(_, writer)| &writer.service.spec.name);
@@ -191,11 +208,15 @@ fn writers_of<'a>(view: &'a StoreView, wanted: &BTreeSet<&str>) -> WritersByData
     by_data
 }
 
-/// Returns the service's writable mounts of data on a node's disk. A user starts a container or a one-off run on purpose.
-fn writers_in(service: &Service) -> impl Iterator<Item = (&str, Writer<'_>)> {
+/// Returns the service's writable mounts of data on a node's disk. A user starts a container or a one-off tool on purpose.
+fn writers_in<'a>(
+    view: &StoreView,
+    service: &'a Service,
+) -> impl Iterator<Item = (&'a str, Writer<'a>)> + use<'a> {
     let spec = &service.spec;
+    let is_server = || request::is_active_run(view, service) && databases::starts_server(view, service);
     let counts = spec.own.is_none()
-        && spec.lifecycle.run_of.is_none()
+        && (spec.lifecycle.run_of.is_none() || is_server())
         && spec.lifecycle.hook_of.is_none()
         && service.removal.is_none();
     writable_mounts(&spec.task.container).filter_map(move |(data, mount)| {

@@ -9,7 +9,7 @@ use shoal_core::{
     model::{syntax::route::parse_route, *},
     request::{
         AutomationChange, DeployOptions, DownOptions, JobAction, ProjectClaim, Request, RoutingChange,
-        ServiceChange, ordered, rejection::RejectionCode,
+        ServiceChange, StackAction, ordered, rejection::RejectionCode,
     },
     review::{FindingCode, Gate, Level},
     store::resolve,
@@ -163,6 +163,34 @@ fn every_request_that_opens_a_path_is_a_loss_that_a_gate_refuses() {
         [],
         "a command needs no confirmation for what it names"
     );
+}
+
+#[test]
+fn a_first_deploy_that_leaves_out_a_private_paths_service_is_a_loss() {
+    for (skipped, expected) in [
+        ("admin", vec![FindingCode::RouteUnprotected]),
+        ("web", vec![]),
+        ("purge", vec![]),
+    ] {
+        let request = Request::DeployProject {
+            spec: shop(|_| {}),
+            options: DeployOptions {
+                skipped: [skipped.to_owned()].into(),
+                ..DeployOptions::default()
+            },
+        };
+        let mut world = cluster(1);
+        assert_eq!(run(&mut world, &request), expected, "{skipped}");
+        assert_eq!(run(&mut world, &request), [], "{skipped}, again");
+    }
+}
+
+#[test]
+fn a_volume_that_no_node_has_is_among_the_changes() {
+    let (_, review) = cluster(1).reviewed(&deploy(shop(|_| {})));
+    let volumes = review.effects.iter().filter(|effect| effect.kind == "volume");
+    let found = Vec::from_iter(volumes.map(|effect| (effect.name.as_str(), effect.action)));
+    assert_eq!(found, [("shop_db", StackAction::Create)]);
 }
 
 #[test]

@@ -9,7 +9,9 @@ use shoal_core::{
     data::volumes::anonymous,
     model::*,
     plan::planner::PlannerInput,
-    request::{OperationRequest, Request, UserChange, VolumeChange, rejection::RejectionCode},
+    request::{
+        OperationRequest, Request, RunOptions, RunSource, UserChange, VolumeChange, rejection::RejectionCode,
+    },
     review::{
         Finding, FindingCode,
         data::{DataReview, NodeSurvey, Survey},
@@ -152,6 +154,48 @@ fn a_second_writer_is_a_warning_and_for_a_database_a_loss_and_a_problem() {
     assert_eq!(scale(&mut world, "shop_db", 1), []);
     assert!(!has_problem(&world, "database-shared"));
     assert_eq!(scale(&mut world, "shop_db", 2), [FindingCode::DatabaseShared]);
+}
+
+#[test]
+fn a_run_is_a_second_writer_of_a_database_only_if_it_starts_a_server() {
+    let run = |world: &mut World, args: &[&str]| {
+        let options = RunOptions {
+            args: args.iter().map(|word| (*word).to_owned()).collect(),
+            ..RunOptions::default()
+        };
+        let source = RunSource::Deployed("shop_db".to_owned());
+        let found = findings(world, &Request::RunService { source, options });
+        Vec::from_iter(found.into_iter().map(|finding| finding.code))
+    };
+    let commands: [(&[&str], bool); 5] = [
+        (&[], true),
+        (&["-c", "fsync=off"], true),
+        (&["/usr/bin/postgres", "--single"], true),
+        (&["psql", "-h", "db"], false),
+        (&["ls"], false),
+    ];
+    for (args, is_server) in commands {
+        for is_stopped in [false, true] {
+            let (mut world, _) = three_nodes();
+            findings(
+                &mut world,
+                &deploy("shop", service("db", 1, volume("shop_data")), &[]),
+            );
+            let home = nodes_of(&world, "shop_db").remove(0).unwrap();
+            report(&mut world, &home, "shop_data", 1, Some(("shop_db", 1)));
+            describe(&mut world, &home, |description| {
+                description.data.get_mut("shop_data").unwrap().database = Some(String::new());
+            });
+            let expected = Vec::from_iter(is_server.then_some(FindingCode::DatabaseShared));
+            if is_stopped {
+                assert_eq!(scale(&mut world, "shop_db", 0), []);
+                assert_eq!(run(&mut world, args), [], "{args:?}");
+                assert_eq!(scale(&mut world, "shop_db", 1), expected, "{args:?}");
+            } else {
+                assert_eq!(run(&mut world, args), expected, "{args:?}");
+            }
+        }
+    }
 }
 
 #[test]

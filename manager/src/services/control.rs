@@ -274,6 +274,24 @@ impl Control for ControlService {
         }))
     }
 
+    async fn check_project(
+        &self,
+        request: Request<v1::CheckProjectRequest>,
+    ) -> RpcResult<v1::CheckProjectResponse> {
+        let scope = CallScope::of(&request);
+        let v1::CheckProjectRequest { stack, origin } = request.into_inner();
+        if scope.rights().is_some_and(|rights| !rights.has_stack(&stack)) {
+            return Err(Status::permission_denied(format!(
+                "you have no rights to the stack {stack:.100}"
+            )));
+        }
+        let origin = origin.unwrap_or_default().try_into()?;
+        let loss = shoal_core::request::review_claim(&self.handle.view(), &stack, &origin);
+        Ok(Response::new(v1::CheckProjectResponse {
+            loss: loss.map_err(refusal_status)?.map(Into::into),
+        }))
+    }
+
     type ListStacksStream = ResponseStream<v1::ListStacksResponse>;
 
     async fn list_stacks(

@@ -25,6 +25,8 @@ impl LocalService {
         request: &v1::ImageTagRequest,
     ) -> Result<v1::ImageTagResponse, Status> {
         let target = parse_reference(&request.target)?;
+        let resolve = async || self.runtime.images().resolve_local(&target).await.ok().flatten();
+        let before = resolve().await;
         let tagged = self.runtime.images().tag(&request.source, &target).await;
         tagged.map_err(|error| {
             let code = match &error {
@@ -34,7 +36,9 @@ impl LocalService {
             };
             error_status(code, &error)
         })?;
-        Ok(v1::ImageTagResponse {})
+        Ok(v1::ImageTagResponse {
+            is_unchanged: before.is_some() && before == resolve().await,
+        })
     }
 
     pub(super) async fn save_images(&self, request: v1::ImageSaveRequest) -> Result<Blob, Status> {

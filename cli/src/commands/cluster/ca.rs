@@ -89,8 +89,8 @@ async fn rotate(client: &Client, args: &CaArgs) -> Result<String> {
         wait(client, context, &root).await?;
     }
     if was_running {
-        note_line(
-            "Warning: this has continued an earlier rotation. If a manager's files or a backup have leaked since its start, rotate once more.",
+        crate::journal::warn(
+            "this has continued an earlier rotation. If a manager's files or a backup have leaked since its start, rotate once more.",
         );
     }
     Ok(root)
@@ -117,8 +117,8 @@ pub(crate) async fn warn_of_rotation(connection: &Connection) {
     // Only administrators may ask.
     let response = connection.ca().get_root_status(v1::GetRootStatusRequest {}).await;
     if response.is_ok_and(|it| it.get_ref().phase() == RotationPhase::Trusting) {
-        note_line(
-            "Warning: this credential ends with the running rotation of the root CA. Create it again after `shoal cluster ca --wait`.",
+        crate::journal::warn(
+            "this credential ends with the running rotation of the root CA. Create it again after `shoal cluster ca --wait`.",
         );
     }
 }

@@ -107,9 +107,7 @@ pub(crate) async fn follow_run(
         .await
         .is_err_and(|it| it.code() != tonic::Code::NotFound)
     {
-        note_line(&format!(
-            "shoal: warning: {name} was not removed; run `shoal service rm {name}`"
-        ));
+        crate::journal::warn(format!("{name} was not removed; run `shoal service rm {name}`"));
     }
     result
 }

@@ -18,7 +18,7 @@ use super::{
     down::{self, DownOptions},
     up::{self, Conventions, UpOptions},
 };
-use crate::{failure::usage, output::print};
+use crate::{failure::usage, journal::Force, output::print};
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -176,6 +176,14 @@ pub(crate) async fn run(client: &Client, args: ComposeCommandArgs) -> Result<()>
         return Err(usage("--dry-run works only with `up`"));
     }
     let open = async || Destination::find(client, project, Opening::default()).await;
+    let change = async |force: Option<Force>| {
+        force.into_iter().for_each(Force::apply);
+        let mut destination = open().await?;
+        if destination.compose.name.is_none() {
+            destination.confirm_project().await?;
+        }
+        anyhow::Ok(destination)
+    };
     match args.command {
         ComposeCommand::Up(mut options) => {
             (options.conventions, options.plan) = (conventions, options.plan || args.dry_run);
@@ -203,18 +211,25 @@ pub(crate) async fn run(client: &Client, args: ComposeCommandArgs) -> Result<()>
         ComposeCommand::Cp(args) => Box::pin(access::copy(open().await?, args)).await,
         ComposeCommand::Top(services) => access::top(open().await?, &services).await,
         ComposeCommand::Port(args) => access::port(open().await?, &args).await,
-        ComposeCommand::Pause(services) => access::freeze(open().await?, &services, true).await,
-        ComposeCommand::Unpause(services) => access::freeze(open().await?, &services, false).await,
-        ComposeCommand::Run(args) => Box::pin(run::run(open().await?, *args)).await,
+        ComposeCommand::Pause(services) => access::freeze(change(None).await?, &services, true).await,
+        ComposeCommand::Unpause(services) => access::freeze(change(None).await?, &services, false).await,
+        ComposeCommand::Run(args) => Box::pin(run::run(change(Some(args.force)).await?, *args)).await,
         ComposeCommand::Build(args) => Box::pin(images::build(open().await?, args)).await,
         ComposeCommand::Pull(args) => images::pull(open().await?, &args).await,
         ComposeCommand::Push(args) => images::push(open().await?, &args).await,
-        ComposeCommand::Start(args) => lifecycle::start(open().await?, &args).await,
-        ComposeCommand::Stop(args) => lifecycle::stop(open().await?, &args).await,
-        ComposeCommand::Restart(args) => Box::pin(lifecycle::restart(open().await?, &args)).await,
-        ComposeCommand::Kill(args) => lifecycle::kill(open().await?, &args).await,
-        ComposeCommand::Rm(args) => Box::pin(lifecycle::rm(open().await?, &args)).await,
-        ComposeCommand::Scale(args) => Box::pin(lifecycle::scale(open().await?, args)).await,
+        ComposeCommand::Start(args) => lifecycle::start(change(Some(args.force)).await?, &args).await,
+        ComposeCommand::Stop(args) => lifecycle::stop(change(Some(args.force)).await?, &args).await,
+        ComposeCommand::Restart(args) => {
+            Box::pin(lifecycle::restart(change(Some(args.force)).await?, &args)).await
+        }
+        ComposeCommand::Kill(args) => lifecycle::kill(change(Some(args.force)).await?, &args).await,
+        ComposeCommand::Rm(args) => Box::pin(lifecycle::rm(change(None).await?, &args)).await,
+        ComposeCommand::Scale(args) => {
+            Box::pin(lifecycle::scale(change(Some(args.force)).await?, args)).await
+        }
+        ComposeCommand::Wait(args) if args.down_project => {
+            Box::pin(lifecycle::wait(change(None).await?, &args)).await
+        }
         ComposeCommand::Wait(args) => Box::pin(lifecycle::wait(open().await?, &args)).await,
     }
 }

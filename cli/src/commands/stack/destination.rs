@@ -5,10 +5,13 @@ use crate::{
     compose_files::{ComposeArgs, Project, has_project},
     connect::Connection,
     failure::hinted,
+    journal,
     output::note_line,
+    response::{is_unsupported, rpc_error},
     view::service::Summary,
 };
 use anyhow::{Context, Result};
+use shoal_api::v1;
 use shoal_core::model::Service;
 
 /// Tells apart local projects whose folders have the same name.
@@ -114,6 +117,40 @@ impl Destination {
     /// Returns whether the stack's name may belong to another project. On a laptop, `-p` chooses the stack of another folder.
     pub(super) fn has_derived_name(&self) -> bool {
         !self.is_dev || self.compose.name.is_none()
+    }
+
+    /// Describes the project, if its files are at hand.
+    pub(super) fn claim(&mut self) -> Option<v1::ProjectClaim> {
+        let is_named = !self.has_derived_name();
+        let project = self.project.as_mut()?;
+        let services = project.peek()?.all.into_iter().collect();
+        let origin = super::commit::origin(&project.files.options.project_dir, services, self.is_dev);
+        Some(v1::ProjectClaim {
+            origin: Some(origin),
+            is_named,
+        })
+    }
+
+    /// Asks before a command changes the stack of another project on servers. On a laptop, `find` has compared the folders.
+    pub(super) async fn confirm_project(&mut self) -> Result<()> {
+        if self.is_dev {
+            return Ok(());
+        }
+        let Some(claim) = self.claim() else { return Ok(()) };
+        let request = v1::CheckProjectRequest {
+            stack: self.stack.clone(),
+            origin: claim.origin,
+        };
+        let loss = match self.connection.control().check_project(request).await {
+            Err(status) if is_unsupported(&status) => None,
+            response => response.map_err(rpc_error)?.into_inner().loss,
+        };
+        let Some(loss) = loss else { return Ok(()) };
+        journal::show(loss.clone());
+        if journal::accepts_losses() {
+            return Ok(());
+        }
+        journal::confirm_losses(&[loss])
     }
 
     /// Returns a copy for work on the deployed stack alone.

@@ -85,6 +85,8 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
     let loaded = needs_files.then(load).transpose()?.unwrap_or_default();
     let (removed, kept) = choose(&mut destination, options).await?;
     let volumes = if options.volumes {
+        // The answer about the volumes depends on whose they are.
+        destination.confirm_project().await?;
         Some(confirmed_volumes(&mut destination, declared_volumes(&loaded, options), &kept).await?)
     } else {
         None
@@ -94,7 +96,7 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
         keeps_stack: !kept.is_empty(),
         timeout: options.timeout,
         volumes,
-        project: claim(&mut destination),
+        project: destination.claim(),
     };
     let mut failures = Failures::default();
     let remainder = removal.start(&destination).await?;
@@ -119,18 +121,6 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
         failures.record(remove_images(&destination, &loaded, &removed, which == "all").await);
     }
     failures.finish()
-}
-
-/// Describes the project, if its files are at hand.
-fn claim(destination: &mut Destination) -> Option<v1::ProjectClaim> {
-    let is_named = !destination.has_derived_name();
-    let project = destination.project.as_mut()?;
-    let services = project.peek()?.all.into_iter().collect();
-    let origin = super::commit::origin(&project.files.options.project_dir, services, destination.is_dev);
-    Some(v1::ProjectClaim {
-        origin: Some(origin),
-        is_named,
-    })
 }
 
 /// Returns the services to remove, and those that stay.

@@ -7,6 +7,7 @@ use super::{
     review::OnLoss,
 };
 use crate::{
+    commands::payload::ls::list_payloads,
     compose_files::{ComposeArgs, Project, has_project},
     connect::Connection,
     journal,
@@ -14,7 +15,7 @@ use crate::{
 use anyhow::{Context, Result};
 use shoal_compose::Loaded;
 use shoal_core::{
-    model::{Mount, MountSource, PayloadKind, StackSpec},
+    model::{Mount, MountSource, PayloadKind, StackPayload, StackSpec},
     review::FindingCode,
 };
 
@@ -104,8 +105,29 @@ pub(super) async fn reduce(
                 .any(|it| it.kind == kind && it.source == *name)
         });
     }
+    check_generated_secrets(connection, &loaded, &spec).await?;
     spec.networks
         .retain(|name, _| service.task.networks.iter().any(|it| it.network == *name));
     spec.services = [(name.to_owned(), service)].into();
     Ok(spec)
+}
+
+/// Fails if the run uses a generated secret that no deploy has created. A private value would differ from the later one.
+async fn check_generated_secrets(connection: &Connection, loaded: &Loaded, spec: &StackSpec) -> Result<()> {
+    let is_used = |name: &&String| {
+        let mut declared = spec.secrets.values();
+        declared.any(|secret| matches!(secret, StackPayload::External(other) if other == *name))
+    };
+    let used = Vec::from_iter(loaded.generated_secrets.iter().filter(is_used));
+    if used.is_empty() {
+        return Ok(());
+    }
+    let existing = list_payloads(connection, PayloadKind::Secret).await?;
+    for name in used {
+        anyhow::ensure!(
+            existing.iter().any(|summary| summary.payload.spec.name == *name),
+            "the generated secret {name} does not exist yet; `shoal up` creates it"
+        );
+    }
+    Ok(())
 }

@@ -25,7 +25,6 @@ pub(super) use seeds::Seeds;
 use crate::{
     commands::{node::list_nodes, service::list_tasks},
     connect::Connection,
-    output::note,
     progress::Omissions,
     response::{rpc_error, service_summary},
 };
@@ -279,14 +278,14 @@ async fn hold_data_dirs(
     }
     for (node, paths) in unheld_data_dirs(connection, stack, cluster, plans).await? {
         if let Err(error) = mark(&node, paths.into_iter().collect(), HostPathAction::Hold).await {
-            note(&format!(
-                "warning: cannot mark the data directories on node {}: {error:#}",
+            crate::journal::warn(format!(
+                "cannot mark the data directories on node {}: {error:#}",
                 cluster.node_name(&node)
             ));
         }
     }
     let Ok(reported) = timeout(REPORT_TIMEOUT, await_reports(connection, &held)).await else {
-        note("warning: the cluster has not recorded the nodes of the data directories yet");
+        crate::journal::warn("the cluster has not recorded the nodes of the data directories yet");
         return Ok(());
     };
     reported

@@ -156,7 +156,7 @@ async fn prune_containers(connection: &Connection, ended_before: i64) -> Result<
     pruned
         .removed
         .iter()
-        .for_each(|id| crate::journal::record("container", id, v1::StackAction::Remove, ""));
+        .for_each(|id| crate::journal::record("container", id, v1::StackAction::Remove, "with its logs"));
     Ok((
         format_deleted("Containers", &pruned.removed),
         pruned.reclaimed_bytes,

@@ -25,7 +25,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Prints the result of each operation. Fails if one of them does, or could not be started.
 pub(crate) async fn follow(client: &Client, started: v1::StartedOperations) -> Result<()> {
     for warning in &started.warnings {
-        note_line(&format!("Warning: {warning}"));
+        crate::journal::warn(warning);
     }
     let mut failures = Failures::default();
     // Ask for all at once, since the results of finished operations expire.
@@ -55,7 +55,7 @@ async fn follow_one(client: &Client, id: &str) -> Result<()> {
         match operation.step {
             OperationStep::Completed => {
                 if !operation.error.is_empty() {
-                    note_line(&format!("Warning: {}", operation.error));
+                    crate::journal::warn(&operation.error);
                 }
                 return print(&operation_result(&operation, &response.hostname, now()));
             }

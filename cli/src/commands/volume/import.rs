@@ -72,8 +72,8 @@ pub(super) async fn run(client: &Client, node: Option<String>, args: ImportArgs)
     };
     match copies.first() {
         Some(other) if !copies.iter().any(is_target) => {
-            note_line(&format!(
-                "Warning: node {} has another {name}, which its tasks continue to use.",
+            crate::journal::warn(format!(
+                "node {} has another {name}, which its tasks continue to use.",
                 other.hostname
             ));
         }
@@ -81,8 +81,8 @@ pub(super) async fn run(client: &Client, node: Option<String>, args: ImportArgs)
             .await
             .is_err() =>
         {
-            note_line(&format!(
-                "Warning: the cluster does not list {name} yet, so tasks are not placed by it."
+            crate::journal::warn(format!(
+                "the cluster does not list {name} yet, so tasks are not placed by it."
             ));
         }
         _ => {}

@@ -2,7 +2,7 @@
 
 use super::identity;
 use crate::{
-    model::{Mount, MountSource},
+    model::{ContainerSpec, Mount, MountSource, Service},
     store::StoreView,
 };
 use std::path::Path;
@@ -28,6 +28,19 @@ const MARKERS: [&str; 10] = [
     "COCKROACHDB_VERSION",
 ];
 
+/// The programs of those servers. CockroachDB's is also its client.
+const SERVERS: [&str; 9] = [
+    "postgres",
+    "mysqld",
+    "mariadbd",
+    "mongod",
+    "redis-server",
+    "valkey-server",
+    "elasticsearch",
+    "opensearch",
+    "sqlservr",
+];
+
 pub const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
 
 /// The number of a SQLite file's first bytes that show whether it has a write-ahead log. The last of them is 2 if so.
@@ -41,6 +54,29 @@ pub fn has_write_ahead_log(start: &[u8]) -> bool {
 /// Returns whether an entry of this name shows that its folder belongs to a database server.
 pub fn is_marker(file_name: &str) -> bool {
     MARKERS.contains(&file_name)
+}
+
+/// Returns whether a one-off run starts a server, and not a tool such as `psql`: it names one, or has its service's own command.
+pub(crate) fn starts_server(view: &StoreView, run: &Service) -> bool {
+    let own = &run.spec.task.container;
+    let first = own.command.iter().chain(&own.args).flatten().next();
+    if first.is_some_and(|program| SERVERS.contains(&program.rsplit('/').next().unwrap_or_default())) {
+        return true;
+    }
+    // The entrypoints of the official images put the server's program before leading options.
+    let has_only_options = own
+        .args
+        .iter()
+        .flatten()
+        .take(1)
+        .all(|word| word.starts_with('-'));
+    let is_same = |origin: &ContainerSpec| {
+        own.command == origin.command && (own.args == origin.args || has_only_options)
+    };
+    let origin = run.spec.lifecycle.run_of.as_ref();
+    origin
+        .and_then(|name| view.service_by_name(name))
+        .is_some_and(|origin| !origin.spec.mode.is_job() && is_same(&origin.spec.task.container))
 }
 
 /// Returns the folder of a database within the data, if any node has found one.

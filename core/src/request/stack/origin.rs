@@ -8,7 +8,7 @@ use crate::{
         rejection::{Rejection, RejectionCode},
         transaction::{PlanResult, Transaction},
     },
-    review::FindingCode,
+    review::{Finding, FindingCode},
     store::StoreView,
 };
 
@@ -46,17 +46,28 @@ pub(super) fn after_deploy(
 
 /// Returns whether the stack's name is free or belongs to the claiming project. Otherwise the request causes a loss.
 pub(super) fn check(tx: &mut Transaction<'_>, stack: &str, claim: &ProjectClaim) -> PlanResult<bool> {
-    check_limits(&claim.origin)?;
-    let Some(owner) = describe_other_owner(tx.base(), stack, &claim.origin) else {
+    let Some(finding) = review_claim(tx.base(), stack, &claim.origin)? else {
         return Ok(true);
     };
     if !claim.is_named {
+        tx.findings.push(finding);
+    }
+    Ok(false)
+}
+
+/// Returns a loss if the stack's name belongs to another project.
+pub fn review_claim(
+    view: &StoreView,
+    stack: &str,
+    origin: &ProjectOrigin,
+) -> Result<Option<Finding>, Rejection> {
+    check_limits(origin)?;
+    Ok(describe_other_owner(view, stack, origin).map(|owner| {
         let message = format!(
             "the stack {stack} and its volumes belong to {owner}; to keep the two apart, give this project another `name`"
         );
-        tx.findings.push(FindingCode::OtherProject.about(stack, message));
-    }
-    Ok(false)
+        FindingCode::OtherProject.about(stack, message)
+    }))
 }
 
 fn describe_other_owner(view: &StoreView, name: &str, own: &ProjectOrigin) -> Option<String> {

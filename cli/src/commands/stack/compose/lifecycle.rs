@@ -25,7 +25,7 @@ use crate::{
 };
 use anyhow::{Result, bail, ensure};
 use shoal_api::v1::{self, ServiceAction};
-use shoal_core::model::{Service, StopOptions, Task};
+use shoal_core::model::{Mode, Service, StopOptions, Task};
 use std::{collections::BTreeSet, time::Duration};
 
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -80,7 +80,7 @@ pub(super) struct KillArgs {
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct RmArgs {
-    /// Do not ask for confirmation
+    /// Do not ask before the removal; a loss also needs --accept-loss
     #[arg(short, long)]
     force: bool,
     /// Stop the services first
@@ -109,7 +109,7 @@ pub(super) struct ScaleArgs {
 pub(super) struct WaitArgs {
     /// Remove the project afterwards
     #[arg(long)]
-    down_project: bool,
+    pub(super) down_project: bool,
     /// Services
     #[arg(required = true, value_name = "SERVICE")]
     services: Vec<String>,
@@ -137,13 +137,28 @@ async fn skip_migrations(
     Ok(())
 }
 
+/// Returns whether the service would still have no replica after a start.
+fn has_no_replicas(service: &Service) -> bool {
+    let spec = &service.spec;
+    spec.mode == Mode::Replicated { replicas: 0 }
+        && spec.lifecycle.stopped_replicas.unwrap_or(0) == 0
+        && spec.automation.autoscale.is_none()
+}
+
 pub(super) async fn start(mut destination: Destination, args: &StartArgs) -> Result<()> {
-    args.force.apply();
     let named = destination.select(&args.services.names).await?;
     ensure!(
         !named.is_empty(),
         "there is no container to start; `shoal compose up` creates them"
     );
+    for service in named.iter().filter(|service| has_no_replicas(service)) {
+        let name = destination.short_name(&service.spec.name);
+        let message = format!(
+            "service {name} is scaled to 0, so it has no container to start; use `shoal compose scale {name}=1`"
+        );
+        ensure!(args.services.names.is_empty(), message);
+        journal::warn(message);
+    }
     let all = destination.services().await?;
     let mut services = expand(named, &all, depends_on);
     skip_migrations(&destination, &mut services, &args.services.names).await?;
@@ -161,13 +176,11 @@ pub(super) async fn start(mut destination: Destination, args: &StartArgs) -> Res
 }
 
 pub(super) async fn stop(mut destination: Destination, args: &StopArgs) -> Result<()> {
-    args.force.apply();
     let services = destination.select(&args.services.names).await?;
     stop_in_order(&destination, &services, args.timeout).await
 }
 
 pub(super) async fn restart(mut destination: Destination, args: &RestartArgs) -> Result<()> {
-    args.force.apply();
     let named = destination.select(&args.services.names).await?;
     let all = destination.select(&[]).await?;
     let follows = |chosen: &Service, other: &Service| {
@@ -275,7 +288,6 @@ async fn await_restart(destination: &Destination, wave: &[Service], before: &Pro
 }
 
 pub(super) async fn kill(mut destination: Destination, args: &KillArgs) -> Result<()> {
-    args.force.apply();
     let services = destination.select(&args.services.names).await?;
     let signal = args.signal.to_uppercase();
     if !matches!(signal.trim_start_matches("SIG"), "KILL" | "9") {
@@ -291,7 +303,6 @@ pub(super) async fn kill(mut destination: Destination, args: &KillArgs) -> Resul
 }
 
 pub(super) async fn rm(mut destination: Destination, args: &RmArgs) -> Result<()> {
-    journal::apply_force(args.force);
     let mut services = destination.select(&args.services.names).await?;
     let state = ProjectState::read(&destination).await?;
     let is_down = |container: &Container<'_>| matches!(container.state(), State::Exited | State::Created);
@@ -316,7 +327,6 @@ pub(super) async fn rm(mut destination: Destination, args: &RmArgs) -> Result<()
 }
 
 pub(super) async fn scale(mut destination: Destination, args: ScaleArgs) -> Result<()> {
-    args.force.apply();
     let names = Vec::from_iter(args.scales.iter().map(|scale| scale.reference.clone()));
     if !destination.is_dev {
         // Scaling a server's service must not deploy the working copy.

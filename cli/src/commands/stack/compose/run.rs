@@ -32,7 +32,7 @@ use shoal_core::model::{Dependency, MountSource};
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct RunArgs {
     #[command(flatten)]
-    force: crate::journal::Force,
+    pub(super) force: crate::journal::Force,
     #[command(flatten)]
     process: ProcessArgs,
     /// Remove the container when it exits, which is the default unless it is detached
@@ -88,7 +88,6 @@ pub(super) struct RunArgs {
 }
 
 pub(super) async fn run(mut destination: Destination, args: RunArgs) -> Result<()> {
-    args.force.apply();
     let name = &args.service;
     let from_files = read_env_files(&args.env_from_file, false)?;
     let mut options = UpOptions::of_services(vec![name.clone()]);

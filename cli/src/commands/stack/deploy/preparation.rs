@@ -40,12 +40,14 @@ impl Deferred {
     pub(super) async fn finish(self, connection: &Connection, spec: &mut StackSpec) -> Result<()> {
         for (image, UntaggedImage { digest, further_tags }) in self.untagged {
             for target in [image.clone()].into_iter().chain(further_tags) {
-                journal::record("image", &target, v1::StackAction::Create, &digest);
                 let request = v1::ImageTagRequest {
                     source: digest.clone(),
-                    target,
+                    target: target.clone(),
                 };
-                connection.local().image_tag(request).await.map_err(rpc_error)?;
+                let tagged = connection.local().image_tag(request).await.map_err(rpc_error)?;
+                if !tagged.get_ref().is_unchanged {
+                    journal::record("image", &target, v1::StackAction::Create, &digest);
+                }
             }
             pin_if_shadowed(connection, spec, &image, &digest).await;
         }

@@ -9,10 +9,7 @@ use super::{
     seeds::{self, Verdict},
     tree::{Budget, Fingerprint, Tree},
 };
-use crate::{
-    commands::archive::ChunkWriter, connect::Connection, output::note, progress::Omissions,
-    response::rpc_error,
-};
+use crate::{commands::archive::ChunkWriter, connect::Connection, progress::Omissions, response::rpc_error};
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use shoal_api::{
@@ -310,8 +307,8 @@ impl<'a> Shipper<'a> {
             };
             if let Err(error) = copy.await {
                 let name = self.cluster.node_name(&node.id);
-                note(&format!(
-                    "warning: manager {name} has no copy of the project files yet: {error:#}"
+                crate::journal::warn(format!(
+                    "manager {name} has no copy of the project files yet: {error:#}"
                 ));
             }
         });

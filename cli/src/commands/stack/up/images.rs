@@ -176,7 +176,7 @@ impl Wanted<'_> {
                 .context("the node has lost the image")
                 .map(Some),
             Err(error) if policy == PullPolicy::Periodic && present.is_some() => {
-                note_line(&format!("shoal: warning: using the present {image}: {error:#}"));
+                crate::journal::warn(format!("using the present {image}: {error:#}"));
                 Ok(present)
             }
             Err(error) => Err(error),

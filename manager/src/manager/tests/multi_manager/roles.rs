@@ -209,7 +209,7 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
             json!({"reference": name})
         }
         "GetStack" | "StackHistory" | "RemoveStack" | "SetMaintenance" => json!({"reference": stack}),
-        "TakeDown" => json!({"stack": stack}),
+        "TakeDown" | "CheckProject" => json!({"stack": stack}),
         "RollbackStack" => json!({"reference": stack, "plan": true}),
         "GetPayload" | "UpdatePayload" | "RemovePayload" => json!({"reference": name, "kind": kind}),
         "Stream" | "GetUsage" | "GetTimeline" => json!({"service": name}),

@@ -8,6 +8,7 @@ mod commands;
 mod excluded;
 mod explanation;
 mod observation;
+mod stranger;
 
 use super::{
     pick, report, run_on_testbed,
@@ -15,7 +16,7 @@ use super::{
 };
 use anyhow::{Context, Result, ensure};
 use checkout::{Checkout, VOLUME};
-use commands::{STEPS, Step};
+use commands::{BACK_UP, STEPS, Step};
 use explanation::Report;
 use observation::Observation;
 use shoal_tests::{Dice, text, until};
@@ -29,9 +30,10 @@ const AUDIT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPORT: &str = "/srv/report.json";
 
 /// The commands of the round that `make test` runs.
-const SHORT_ROUND: [&str; 5] = [
+const SHORT_ROUND: [&str; 6] = [
     "compose {project} run --rm web cat /version /run/secrets/key",
     "compose {project} down admin",
+    "compose {project} rm --force --stop admin",
     "stack maintenance on shop",
     "down {project}",
     "up {project}",
@@ -55,6 +57,7 @@ fn a_command_changes_only_what_it_reports() -> Result<()> {
     run_on_testbed("changes", 0, |testbed| {
         let mut operator = Changer::start(testbed, 0)?;
         operator.current = 1;
+        stranger::check_refusals(testbed)?;
         for line in SHORT_ROUND {
             operator.check(&operator.expand(line, false))?;
         }
@@ -110,6 +113,10 @@ pub(super) fn run_seed(seed: u64) -> Result<()> {
             } else {
                 pick(&mut operator.dice, &weighted)
             };
+            let needs_backup = step.lines.iter().any(|line| line.contains("{backup}"));
+            if needs_backup && !operator.last.has_backup() {
+                operator.check(&operator.expand(BACK_UP, false))?;
+            }
             let accepts_losses = operator.dice.roll(3) == 0;
             operator.perform(step, accepts_losses)?;
         }
@@ -222,9 +229,13 @@ impl<'a> Changer<'a> {
         let differences = self.last.differences(&now);
         self.testbed.note(&format!("{text}{differences:#?}"));
         report(&format!("{line}: {outcome}; {} differences", differences.len()));
-        let is_accepted = words
-            .iter()
-            .any(|word| ["--accept-loss", "--force", "--plan"].contains(word));
+        // In `compose rm` and `service update`, that flag has another meaning.
+        let has_force =
+            words.contains(&"--force") && !words.iter().any(|word| ["rm", "update"].contains(word));
+        let is_accepted = has_force
+            || words
+                .iter()
+                .any(|word| ["--accept-loss", "--plan"].contains(word));
         let is_inert = outcome.is_unconfirmed || words.contains(&"--plan");
         let unexplained = Vec::from_iter(
             differences

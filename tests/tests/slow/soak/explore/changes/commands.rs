@@ -11,6 +11,8 @@ pub(super) struct Step {
     pub(super) calls: &'static [&'static str],
 }
 
+pub(super) const BACK_UP: &str = "volume backup --to far shop_tables";
+
 const fn step(weight: usize, lines: &'static [&'static str], calls: &'static [&'static str]) -> Step {
     Step { weight, lines, calls }
 }
@@ -137,11 +139,7 @@ pub(super) const STEPS: &[Step] = &[
         ],
         &["Control/UpdateNode"],
     ),
-    step(
-        2,
-        &["volume backup --to far shop_tables"],
-        &["Volumes/BackUpVolumes"],
-    ),
+    step(2, &[BACK_UP], &["Volumes/BackUpVolumes"]),
     step(
         1,
         &[
@@ -263,17 +261,15 @@ pub(super) const STEPS: &[Step] = &[
     step(
         1,
         &[
-            "user create u{n} --role viewer",
+            "user create u{n} --role viewer --stack shop",
             "token create --user u{n}",
             "token rm {token}",
-            "user invite u{n}",
             "user rm u{n}",
         ],
         &[
             "Users/SetUser",
             "Users/CreateToken",
             "Users/RevokeCertificate",
-            "Users/Invite",
             "Users/RemoveUser",
         ],
     ),

@@ -8,7 +8,7 @@ const EXCLUDED: &[(&str, &[&str])] = &[
     ]),
     ("It only issues or replaces a key or a credential.", &[
         "Ca/IssueAdmin", "Ca/ReadmitUser", "Ca/RotateRoot", "Ca/CreateJoinToken", "Control/RotateUnlockKey", "Local/NetworkKeyChange",
-        "Users/CreateLoginCode", "Users/Login", "Users/Logout",
+        "Users/CreateLoginCode", "Users/Invite", "Users/Login", "Users/Logout",
     ]),
     ("It only reads, and is recorded because what it reads is confidential.", &[
         "Control/GetUnlockKey", "Control/GetCluster", "ClusterBackups/Export", "Backups/GetRepository", "Local/ForwardPort",

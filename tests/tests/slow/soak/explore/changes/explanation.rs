@@ -85,9 +85,21 @@ impl Report {
                     || self.says("volume", VOLUME, &["restore", "undelete", "import"])
             }
             Fact::Revision => self.says("stack", "shop", &["revision"]),
-            // A new line comes from a new container, which `Served` has. No command may delete a line.
-            Fact::Logged(_) => after.is_some(),
-            Fact::Listed("schedule", job) => self.says("service", job, &["schedule", "stops", "starts"]),
+            // A new line comes from a new container, which `Served` has.
+            Fact::Logged(_) => {
+                after.is_some()
+                    || self
+                        .changes
+                        .iter()
+                        .any(|change| change.mentions(&["with its logs"]))
+            }
+            Fact::Listed("container", name) => self.changes.iter().any(|change| {
+                let is_renamed = change.mentions(&[name]);
+                change.kind == "container" && (change.name == *name || is_renamed)
+            }),
+            Fact::Listed("schedule", job) => {
+                self.says("service", job, &["schedule", "on demand", "stops", "starts"])
+            }
             Fact::Listed("backup", id) => {
                 self.says("volume", VOLUME, &["backup"]) || self.says("backup", id, &["pinned"])
             }
@@ -115,7 +127,7 @@ impl Report {
     fn explains_served(&self, service: &str, aspect: Aspect, after: Option<&str>) -> bool {
         match aspect {
             Aspect::Code => self.says("service", service, &["image"]),
-            Aspect::Files => self.says("service", service, &["files", "mount"]),
+            Aspect::Files => self.says("service", service, &["volumes"]),
             Aspect::Secret => self.says("service", service, &["secret"]),
             Aspect::Config => self.says("service", service, &["config"]),
             Aspect::Variable => self.says("service", service, &["env"]),

@@ -9,7 +9,7 @@ use super::{
 };
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Netns, json_lines, text, until};
+use shoal_tests::{Host, Netns, json_lines, text, until};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write},
@@ -40,7 +40,7 @@ const ASPECTS: [(Aspect, &str); 7] = [
 
 /// Each listing has the kind of its objects, its command, the columns of an object's name, and those of its state.
 #[rustfmt::skip]
-const LISTINGS: [(&str, &str, &[&str], &[&str]); 15] = [
+const LISTINGS: [(&str, &str, &[&str], &[&str]); 16] = [
     ("secret", "secret ls", &["Name"], &["ID"]),
     ("config", "config ls", &["Name"], &["ID"]),
     ("network", "network ls", &["Name"], &["ID"]),
@@ -55,6 +55,7 @@ const LISTINGS: [(&str, &str, &[&str], &[&str]); 15] = [
     ("schedule", "job ls", &["Name"], &["Schedule", "Next"]),
     ("stack", "stack ls", &["Name"], &[]),
     ("service", "service ls", &["Name"], &["ID"]),
+    ("container", "ps --all", &["Names"], &["State"]),
     ("backup", "backup ls shop_tables", &["ID"], &["Notes"]),
 ];
 
@@ -131,6 +132,12 @@ impl Observation {
         self.0.contains_key(&Fact::Replicas("shop_web".to_owned()))
     }
 
+    pub(super) fn has_backup(&self) -> bool {
+        self.0
+            .keys()
+            .any(|fact| matches!(fact, Fact::Listed("backup", _)))
+    }
+
     pub(super) fn differences(&self, later: &Self) -> Vec<Difference> {
         let facts = BTreeSet::from_iter(self.0.keys().chain(later.0.keys()));
         let all = facts.into_iter().map(|fact| Difference {
@@ -143,26 +150,24 @@ impl Observation {
 
     /// Returns an observation, and whether a task is waiting. Fails while a task is starting or stopping.
     fn take(testbed: &Testbed) -> Result<(Self, bool)> {
+        let client = &testbed.client;
+        let outside = &testbed.lan.net;
         let mut facts = Self::default();
-        let is_waiting = facts.add_replicas(testbed)?;
-        for (kind, line, name, state) in LISTINGS {
-            // A volume without backups has no listing of them.
-            let rows = if kind == "backup" {
-                list(testbed, line).unwrap_or_default()
-            } else {
-                list(testbed, line)?
-            };
-            let join = |row: &Value, columns: &[&str]| {
-                Vec::from_iter(columns.iter().map(|column| text(row, column))).join(":")
-            };
-            for row in rows
-                .iter()
-                .filter(|row| kind != "image" || text(row, "Tag") != "<none>")
-            {
-                *facts.0.entry(Fact::Listed(kind, join(row, name))).or_default() += &join(row, state);
+        let mut listed = Self::default();
+        let mut reach = Self::default();
+        let is_waiting = std::thread::scope(|scope| {
+            let others = [
+                scope.spawn(|| listed.add_listings(client)),
+                scope.spawn(|| reach.add_reach(client, outside)),
+            ];
+            let is_waiting = facts.add_replicas(client);
+            for other in others {
+                other.join().ok().context("an observer has panicked")??;
             }
-        }
-        let revisions = list(testbed, "stack history shop").unwrap_or_default();
+            is_waiting
+        })?;
+        facts.0.extend(listed.0.into_iter().chain(reach.0));
+        let revisions = list(client, "stack history shop").unwrap_or_default();
         facts.0.extend((!revisions.is_empty()).then(|| {
             (
                 Fact::Revision,
@@ -170,9 +175,7 @@ impl Observation {
             )
         }));
         facts.add_runs(testbed)?;
-        facts.add_reach(testbed)?;
-        let logs = testbed
-            .client
+        let logs = client
             .shoal_output(&["--context", "admin", "stack", "logs", "shop"])?
             .stdout;
         let logs = String::from_utf8(logs)?;
@@ -185,7 +188,32 @@ impl Observation {
         Ok((facts, is_waiting))
     }
 
-    fn add_replicas(&mut self, testbed: &Testbed) -> Result<bool> {
+    fn add_listings(&mut self, client: &Host) -> Result<()> {
+        for (kind, line, name, state) in LISTINGS {
+            // A volume without backups has no listing of them.
+            let rows = if kind == "backup" {
+                list(client, line).unwrap_or_default()
+            } else {
+                list(client, line)?
+            };
+            let join = |row: &Value, columns: &[&str]| {
+                Vec::from_iter(columns.iter().map(|column| text(row, column))).join(":")
+            };
+            let is_object = |row: &&Value| match kind {
+                "image" => text(row, "Tag") != "<none>",
+                "volume" => text(row, "Status") != "removed",
+                // `add_replicas` has the containers of tasks.
+                "container" => !text(row, "Names").contains('.'),
+                _ => true,
+            };
+            for row in rows.iter().filter(is_object) {
+                *self.0.entry(Fact::Listed(kind, join(row, name))).or_default() += &join(row, state);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_replicas(&mut self, client: &Host) -> Result<bool> {
         let script = String::from_iter(
             ASPECTS
                 .iter()
@@ -194,7 +222,7 @@ impl Observation {
         let mut served = BTreeMap::<_, BTreeSet<_>>::new();
         let mut replicas = BTreeMap::<_, usize>::new();
         let mut is_waiting = false;
-        for task in list(testbed, "stack ps shop").unwrap_or_default() {
+        for task in list(client, "stack ps shop").unwrap_or_default() {
             let name = text(&task, "Name");
             let state = text(&task, "CurrentState");
             match state.split(' ').next().unwrap_or_default() {
@@ -209,10 +237,7 @@ impl Observation {
                 ),
             }
             let service = name.split('.').next().context("no name")?.to_owned();
-            let output =
-                testbed
-                    .client
-                    .shoal_output(&["--context", "admin", "exec", &name, "sh", "-c", &script])?;
+            let output = client.shoal_output(&["--context", "admin", "exec", &name, "sh", "-c", &script])?;
             if String::from_utf8_lossy(&output.stderr).contains("paused") {
                 continue;
             }
@@ -260,9 +285,9 @@ impl Observation {
         Ok(())
     }
 
-    fn add_reach(&mut self, testbed: &Testbed) -> Result<()> {
-        let office = testbed.client.net()?;
-        let visitors = [(Visitor::Office, &office), (Visitor::Outsider, &testbed.lan.net)];
+    fn add_reach(&mut self, client: &Host, outside: &Netns) -> Result<()> {
+        let office = client.net()?;
+        let visitors = [(Visitor::Office, &office), (Visitor::Outsider, outside)];
         let places = [(80, "/"), (80, "/admin/"), (8080, "/"), (5432, "/")];
         std::thread::scope(|scope| {
             let visits = visitors.into_iter().flat_map(|(visitor, net)| {
@@ -283,9 +308,9 @@ impl Observation {
 }
 
 /// Like `Testbed::list`, but without a deadline, which makes the many calls of an observation much cheaper.
-fn list(testbed: &Testbed, line: &str) -> Result<Vec<Value>> {
+fn list(client: &Host, line: &str) -> Result<Vec<Value>> {
     let line = format!("--context admin {line} --format json");
-    json_lines(&testbed.client.shoal(&Vec::from_iter(line.split(' ')))?)
+    json_lines(&client.shoal(&Vec::from_iter(line.split(' ')))?)
 }
 
 /// Returns the name of the service that answers through the first node, or the proxy's status code.
