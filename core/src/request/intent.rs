@@ -26,12 +26,12 @@ impl Request {
             Self::RemoveService { .. } | Self::RemoveStack { .. } | Self::TakeDown { .. } => Intent::Remove,
             Self::ScaleServices { .. }
             | Self::ChangeServices { .. }
+            | Self::RunService { .. }
             | Self::ChangeAutomation(AutomationChange::Job { .. } | AutomationChange::Rebalance { .. }) => {
                 Intent::Operate
             }
             Self::UpdatePayload { .. } | Self::UpdateNode { .. } => Intent::Indirect,
-            Self::RunService { .. }
-            | Self::CreateContainer { .. }
+            Self::CreateContainer { .. }
             | Self::ChangeContainer { .. }
             | Self::ImportContainers(_)
             | Self::ContinueChanges

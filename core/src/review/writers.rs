@@ -107,19 +107,19 @@ fn describe_growth(
             .or(new.first())?;
         let other = new.iter().find(|other| can_meet(change.after, added, other));
         if let (true, Some(other)) = (exists, other) {
-            let name = &added.service.spec.name;
-            let other_name = &other.service.spec.name;
-            return Some(if added.is_run() {
-                format!(
-                    "the run starts a second server beside {other_name}; give it another command, or stop {other_name} first"
-                )
-            } else if other.is_run() {
-                format!(
-                    "{name} starts beside the run {other_name}; end that with `shoal service rm {other_name}`"
-                )
+            let [run, server] = if added.is_run() {
+                [added, other]
             } else {
-                format!("{name} and {other_name} both write to it; mount it read-only where that is enough")
-            });
+                [other, added]
+            };
+            if run.is_run() {
+                return Some(describe_run(run, server, previous(run).is_none()));
+            }
+            let name = &added.service.spec.name;
+            return Some(format!(
+                "{name} and {} both write to it; mount it read-only where that is enough",
+                other.service.spec.name
+            ));
         }
     }
     let overlapping = new.iter().find(|writer| {
@@ -136,6 +136,17 @@ fn describe_growth(
         "an update of {} starts a new task while the old one still writes to it; use `order: stop-first` and no canary",
         overlapping.service.spec.name
     ))
+}
+
+fn describe_run(run: &Writer<'_>, server: &Writer<'_>, is_new: bool) -> String {
+    let [run, server] = [run, server].map(|writer| &writer.service.spec.name);
+    if is_new {
+        format!(
+            "the run starts a second server beside {server}; give it another command, or stop {server} first"
+        )
+    } else {
+        format!("{server} starts beside the run {run}; end that with `shoal service rm {run}`")
+    }
 }
 
 /// Returns the highest number of tasks that write to the same files at once, apart from updates.
@@ -178,7 +189,11 @@ fn can_meet(view: &StoreView, one: &Writer<'_>, other: &Writer<'_>) -> bool {
         awaited.any(|it| it.service == earlier.spec.name && it.condition == StartCondition::Completed)
     };
     let [first, second] = [one, other].map(|writer| databases::subpath(writer.mount));
+    // A run is brief, so it meets only the services that are started. Their start is reviewed too.
+    let takes_turns =
+        (one.is_run() && other.service.is_stopped()) || (other.is_run() && one.service.is_stopped());
     one.service.id != other.service.id
+        && !takes_turns
         && !follows(one.service, other.service)
         && !follows(other.service, one.service)
         && (first.starts_with(second) || second.starts_with(first))

@@ -10,7 +10,8 @@ use shoal_core::{
     model::*,
     plan::planner::PlannerInput,
     request::{
-        OperationRequest, Request, RunOptions, RunSource, UserChange, VolumeChange, rejection::RejectionCode,
+        OperationRequest, Request, RunOptions, RunSource, ServiceChange, UserChange, VolumeChange,
+        rejection::RejectionCode,
     },
     review::{
         Finding, FindingCode,
@@ -167,6 +168,11 @@ fn a_run_is_a_second_writer_of_a_database_only_if_it_starts_a_server() {
         let found = findings(world, &Request::RunService { source, options });
         Vec::from_iter(found.into_iter().map(|finding| finding.code))
     };
+    let change = |world: &mut World, change| {
+        let references = vec!["shop_db".to_owned()];
+        let found = findings(world, &Request::ChangeServices { references, change });
+        Vec::from_iter(found.into_iter().map(|finding| finding.code))
+    };
     let commands: [(&[&str], bool); 5] = [
         (&[], true),
         (&["-c", "fsync=off"], true),
@@ -188,9 +194,12 @@ fn a_run_is_a_second_writer_of_a_database_only_if_it_starts_a_server() {
             });
             let expected = Vec::from_iter(is_server.then_some(FindingCode::DatabaseShared));
             if is_stopped {
-                assert_eq!(scale(&mut world, "shop_db", 0), []);
+                assert_eq!(
+                    change(&mut world, ServiceChange::Stop(StopOptions::default())),
+                    []
+                );
                 assert_eq!(run(&mut world, args), [], "{args:?}");
-                assert_eq!(scale(&mut world, "shop_db", 1), expected, "{args:?}");
+                assert_eq!(change(&mut world, ServiceChange::Start), expected, "{args:?}");
             } else {
                 assert_eq!(run(&mut world, args), expected, "{args:?}");
             }

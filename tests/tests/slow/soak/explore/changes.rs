@@ -219,7 +219,7 @@ impl<'a> Changer<'a> {
             .finish_command(self.testbed.spawn_command(command, line)?)?;
         // Otherwise a round could pass without reaching the cluster.
         ensure!(
-            !outcome.stderr.contains("in the compose file\n"),
+            !outcome.stderr.contains(": error: "),
             "the operator has written an invalid file: {}",
             outcome.stderr
         );
@@ -260,7 +260,7 @@ impl<'a> Changer<'a> {
     fn calls(&self) -> Result<BTreeSet<(String, String)>> {
         Ok(self
             .testbed
-            .list("audit")?
+            .list("audit --since 1d")?
             .iter()
             .map(|row| (text(row, "Call"), row.to_string()))
             .collect())
