@@ -288,7 +288,7 @@ test("asks before a loss, and changes nothing without a confirmation", async () 
     shoal("stack deploy --detach wiki -c", file);
   }
   const spec = () => JSON.stringify(JSON.parse(shoal("service inspect wiki_web"))[0].Spec);
-  await visit("stacks/wiki");
+  await visit("stacks/wiki/revisions");
   const question = page.getByRole("dialog", { name: "This change causes a loss" });
   const rollBack = page.getByRole("dialog", { name: "Roll back" }).getByRole("button", { name: "Roll back" });
   await button("Roll back").first().click();

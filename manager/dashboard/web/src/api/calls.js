@@ -62,7 +62,8 @@ export async function call(method, request, signal) {
     try {
       return await callOnce(method, request, accepted, signal);
     } catch (error) {
-      const losses = /** @type {api.ErrorDetails} */ ((error).findings ?? []).filter(
+      const { findings = [] } = /** @type {api.ErrorDetails} */ (error);
+      const losses = findings.filter(
         ({ level, code, subject }) =>
           level === "FINDING_LEVEL_LOSS" && !accepted.some((old) => old.code === code && old.subject === subject),
       );
