@@ -135,6 +135,11 @@ impl Runtime {
         self.collect(id).await
     }
 
+    /// Returns whether the container may have logs that have not returned yet.
+    pub(super) fn holds_logs(&self, id: &ContainerId) -> bool {
+        self.holder_path(id).exists()
+    }
+
     /// Completes what a previous daemon has left. Run it in the background, because a mount's file system may hang.
     pub(super) async fn adopt_logs(self, containers: Vec<ContainerId>) {
         for id in BTreeSet::from_iter(self.holders().into_iter().chain(containers)) {
@@ -164,7 +169,7 @@ impl Runtime {
 
     /// Takes the lock only for a container that has logs, so that the others never wait while a large database is read.
     async fn lock_if_holder(&self, id: &ContainerId) -> Option<MutexGuard<'_, ()>> {
-        if self.holder_path(id).exists() {
+        if self.holds_logs(id) {
             Some(self.inner.sqlite_logs.lock().await)
         } else {
             None

@@ -29,10 +29,14 @@ impl Runtime {
         if !directory.path().exists() {
             return Err(WaitError::NotFound(id.clone()));
         }
-        if let Some(exit) = exit_monitor::read(&directory).map_err(|source| WaitError::Read {
+        let recorded = exit_monitor::read(&directory).map_err(|source| WaitError::Read {
             id: id.clone(),
             source,
-        })? {
+        })?;
+        // The monitor returns the logs of a database first. Until then, its files are incomplete.
+        if let Some(exit) = recorded
+            && !self.holds_logs(id)
+        {
             return Ok(exit);
         }
         let entry = self.inner.entry(id);
