@@ -1,7 +1,7 @@
 //! Private registries: which credentials are used for pulls and pushes.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Registry};
+use shoal_tests::{Host, Registry, api_command};
 use std::{io::Write, path::Path, process::Stdio};
 
 const SERVER: &str = "127.0.0.1:5000";
@@ -177,6 +177,13 @@ fn a_login_serves_only_its_stack_until_it_is_shared() -> Result<()> {
     let secrets = host.shoal(&["secret", "ls", "--quiet"])?;
     let taken = idle("shop_b", &shop, &["--with-registry-auth"]);
     fails(&host, &taken, "", "shop_b")?;
+    let mut docker = api_command(&host, "docker");
+    let refusal = docker.args(["service", "create", "--name=shop_b", &shop]);
+    let refusal = refusal.args(["--with-registry-auth", IMAGE]).output()?;
+    ensure!(
+        String::from_utf8_lossy(&refusal.stderr).contains("shop_b already exists"),
+        "{refusal:?}"
+    );
     ensure!(
         host.shoal(&["secret", "ls", "--quiet"])? == secrets,
         "a refused command has stored its login"

@@ -129,3 +129,48 @@ fn a_deploy_on_a_server_runs_its_own_base_image_and_edited_files() -> Result<()>
     expect(host, "mkdir data; ! shoal up", &["loss: ./data was replaced"])?;
     finish(hosts)
 }
+
+#[test]
+fn compose_commands_on_a_server_say_what_they_did_not_do() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let host = &hosts[0];
+    let file = format!(
+        "name: shop
+services:
+  web: {{{IDLE}, build: {{dockerfile_inline: 'FROM busybox:1'}}}}
+  nightly: {{image: 'busybox:1', command: 'true', deploy: {{mode: replicated-job}}, x-shoal: {{schedule: '0 0 1 1 *'}}}}
+secrets: {{password: {{x-shoal: {{generate: true}}}}}}"
+    );
+    write(host, "compose.yaml", &file)?;
+    let stranger = "name: shop\nservices: {blog: {image: 'busybox:1'}}";
+    host.write_file("/srv/blog/compose.yaml", stranger)?;
+    for (script, part) in [
+        ("shoal up --report /srv/first; cat /srv/first", "\"image\""),
+        (
+            "shoal up --report /srv/second; cat /srv/second",
+            "\"Changes\": []",
+        ),
+        (
+            "cd /srv/blog; ! shoal compose exec web touch /mark",
+            "give --accept-loss",
+        ),
+        (
+            "cd /srv/blog; ! shoal compose cp compose.yaml web:/mark",
+            "no service in common",
+        ),
+        ("! shoal compose exec web ls /mark", "No such file"),
+        ("shoal compose stop nightly; shoal job ls", "stopped"),
+        (
+            "shoal compose scale web=0; ! shoal compose start web",
+            "web is scaled to 0",
+        ),
+        (
+            "sed -i 's/web: {/web: {secrets: [password], /' compose.yaml; ! shoal compose run web true",
+            "`shoal up`",
+        ),
+    ] {
+        expect(host, script, &[part])?;
+    }
+    finish(hosts)
+}

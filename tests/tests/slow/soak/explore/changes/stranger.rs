@@ -6,7 +6,7 @@ use serde_json::json;
 
 const FILE: &str = "/srv/stranger/shop/compose.yaml";
 
-const COMMANDS: [&str; 10] = [
+const COMMANDS: [&str; 12] = [
     "up -d",
     "down",
     "down --volumes",
@@ -17,6 +17,8 @@ const COMMANDS: [&str; 10] = [
     "scale web=0",
     "rm --force --stop web",
     "run --rm blog true",
+    "exec web touch /stranger",
+    "cp /srv/stranger/shop/compose.yaml web:/stranger",
 ];
 
 /// Checks that each command is refused, and names the other project. The next observation shows whether one has changed anything.
