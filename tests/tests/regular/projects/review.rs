@@ -160,7 +160,9 @@ secrets: {{password: {{x-shoal: {{generate: true}}}}}}"
             "no service in common",
         ),
         ("! shoal compose exec web ls /mark", "No such file"),
-        ("shoal compose stop nightly; shoal job ls", "stopped"),
+        ("shoal compose stop; shoal job ls", "stopped"),
+        ("! shoal compose cp web:/mark copy", "web, which is not running"),
+        ("shoal compose start web; shoal compose ps", "shop_web"),
         (
             "shoal compose scale web=0; ! shoal compose start web",
             "web is scaled to 0",

@@ -141,7 +141,12 @@ pub(super) async fn copy(mut destination: Destination, args: CpArgs) -> Result<(
     for container in containers {
         let mut copy = copy.clone();
         copy.set_container(container.task.id.as_str());
-        cp::run(&destination.client, copy).await?;
+        let copied = cp::run(&destination.client, copy).await;
+        if matches!(container.state(), State::Running | State::Paused) {
+            copied?;
+        } else {
+            copied.with_context(|| format!("cannot reach the files of {name}, which is not running"))?;
+        }
     }
     Ok(())
 }

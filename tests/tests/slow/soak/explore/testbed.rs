@@ -100,8 +100,11 @@ impl RunningCommand {
         let names_flag = ["give --force", "give --accept-loss"]
             .iter()
             .any(|hint| stderr.contains(hint));
-        let is_unconfirmed = status.code() == Some(2) && names_flag;
-        let is_refusal = is_unconfirmed || (status.code() == Some(1) && !stderr.trim().is_empty());
+        // A run that never started exits with 125, because the lower codes belong to its program.
+        let has_not_run = status.code() == Some(125) && line.contains(" run ");
+        let is_unconfirmed = (status.code() == Some(2) || has_not_run) && names_flag;
+        let has_failed = status.code() == Some(1) || has_not_run;
+        let is_refusal = is_unconfirmed || (has_failed && !stderr.trim().is_empty());
         ensure!(
             status.success() || is_refusal,
             "shoal {line}: {status}\n{stdout}{stderr}"
