@@ -35,7 +35,7 @@ use crate::{
         ContainerSpec, DataName, HostPath, MountSource, Node, NodeId, NodeState, PROJECT_FOLDER_LABEL,
         Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode, constraint, templates,
     },
-    plan::draft::Draft,
+    plan::{draft::Draft, orchestrator::tasks::is_live},
     store::StoreView,
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -154,8 +154,14 @@ pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &S
         return;
     };
     // The caller's copy of the service may be stale.
-    let stored = view.service(&service.id);
-    if let Some(stored) = stored.filter(|stored| stored.volume_nodes.get(&number) != Some(&found)) {
+    let Some(stored) = view.service(&service.id) else {
+        return;
+    };
+    let recorded = stored.volume_nodes.get(&number);
+    // A move, restore or undelete directs the replica to another node while its newest task is still the one that it has stopped.
+    let is_left_behind =
+        !is_live(newest) && found.volumes.is_empty() && recorded.is_some_and(|it| it.node != found.node);
+    if recorded != Some(&found) && !is_left_behind {
         let mut next = Service::clone(stored);
         next.volume_nodes.insert(number, found);
         draft.put_service(next);

@@ -1,5 +1,7 @@
 //! Tests of backups, restores and moves in the planner: which tasks stop, and where they start again.
 
+#[path = "volume_operations/anonymous.rs"]
+mod anonymous;
 #[path = "volume_operations/groups.rs"]
 mod groups;
 #[path = "volume_operations/health.rs"]

@@ -443,9 +443,24 @@ impl World {
     pub(crate) fn report(&mut self, node: &NodeId, reports: Vec<(TaskId, TaskState)>) {
         let reports: Vec<_> = reports
             .into_iter()
-            .map(|(task, state)| task_report(task, state))
+            .map(|(task, state)| {
+                let mut report = task_report(task, state);
+                report.status.has_anonymous_volumes = self.has_anonymous_volumes(&report.task);
+                report
+            })
             .collect();
         self.send(node, reports);
+    }
+
+    fn has_anonymous_volumes(&self, task: &TaskId) -> bool {
+        use shoal_core::data::volumes::anonymous::{are_kept, is_replica_mount};
+        let view = self.view();
+        let task = view.task(task);
+        let found = task.and_then(|task| Some((task, view.service(&task.service)?)));
+        found.is_some_and(|(task, service)| {
+            let mut mounts = service.spec.task.container.mounts.iter();
+            are_kept(view, service, &task.slot) && mounts.any(|mount| is_replica_mount(&mount.source))
+        })
     }
 
     /// Sends reports. Those of a removed node are rejected and not resent.

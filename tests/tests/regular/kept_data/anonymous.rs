@@ -45,6 +45,8 @@ fn a_replica_keeps_the_volume_of_its_image_once_it_has_written_to_it() -> Result
     said(one, "service scale shop_db=1")?;
     one.wait_content("shop_db.1", "/data/version", "2")?;
 
+    let home = one.shoal(&["service", "ps", "--format", "{{.Node}}", "shop_db"])?;
+    let home = home.lines().next().unwrap_or_default();
     says(
         one,
         "stack rm --detach=false shop",
@@ -55,7 +57,10 @@ fn a_replica_keeps_the_volume_of_its_image_once_it_has_written_to_it() -> Result
         ensure!(rows.iter().any(|row| text(row, "Name") == VOLUME), "{rows:?}");
         Ok(())
     })?;
+    // The new replica starts on the other node, and has to follow the volume.
+    said(one, &format!("node update --availability pause {home}"))?;
     deploy(one, &stack(3, ""))?;
+    said(one, &format!("node update --availability active {home}"))?;
     one.wait_content("shop_db.1", "/data/version", "3")?;
     said(one, &format!("volume undelete {VOLUME}"))?;
     one.wait_content("shop_db.1", "/data/version", "2")?;
