@@ -161,6 +161,12 @@ pub(crate) async fn run(
     }: Arguments,
 ) -> Result<()> {
     journal.open()?;
+    // A short name can already be a loss.
+    if let Command::Service(command) = &command
+        && let Some(force) = command.force()
+    {
+        force.apply();
+    }
     let result = async {
         let client = Box::pin(short_names::resolve(host, &mut command)).await?;
         Box::pin(dispatch(client, command)).await

@@ -80,6 +80,19 @@ pub(crate) enum ServiceCommand {
     Why(why::WhyArgs),
 }
 
+impl ServiceCommand {
+    /// Returns the command's `--force`, if that accepts losses.
+    pub(super) fn force(&self) -> Option<crate::journal::Force> {
+        match self {
+            Self::Create(args) => Some(args.force),
+            Self::Rollback(args) => Some(args.force),
+            Self::Scale(args) => Some(args.force),
+            Self::Rm(args) => Some(args.force),
+            _ => None,
+        }
+    }
+}
+
 pub(crate) async fn run(client: &Client, command: ServiceCommand) -> Result<()> {
     match command {
         ServiceCommand::Create(args) => Box::pin(create::run(client, *args)).await,

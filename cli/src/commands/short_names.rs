@@ -2,11 +2,12 @@
 
 use super::{
     Client,
+    job::JobCommand,
     service::{ServiceCommand, get_service},
     stack::{
         StackCommand,
         compose::{ComposeCommandArgs, ServiceVerb},
-        destination::services_of,
+        destination::{Destination, services_of},
     },
 };
 use crate::{
@@ -77,6 +78,9 @@ pub(super) async fn resolve(host: HostArgs, command: &mut Command) -> Result<Cli
             host,
             ..Client::default()
         });
+    }
+    if !only_reads(command) {
+        Destination::confirm_short_names(&found.client, project).await?;
     }
     for name in references(command).into_iter().chain(&mut copied) {
         *name = found.full_names.get(name).unwrap_or(name).clone();
@@ -238,6 +242,23 @@ fn for_services(command: &Command, names: &[String], found: &NamedServices) -> R
             name.split('.').next().unwrap_or(name)
         ),
     ))
+}
+
+/// Returns whether the command is harmless if the stack turns out to be that of another project.
+fn only_reads(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Logs(_)
+            | Command::Top(_)
+            | Command::Job(JobCommand::History { .. } | JobCommand::Logs { .. })
+            | Command::Service(
+                ServiceCommand::Logs(_)
+                    | ServiceCommand::Ps(_)
+                    | ServiceCommand::Inspect(_)
+                    | ServiceCommand::History(_)
+                    | ServiceCommand::Why(_)
+            )
+    )
 }
 
 fn references(command: &mut Command) -> Vec<&mut String> {

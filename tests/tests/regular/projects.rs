@@ -99,6 +99,11 @@ fn a_local_project_follows_the_conventions_of_compose() -> Result<()> {
         "cp -r . ../myshop; cd ../myshop; ! shoal down -v",
         &["belongs to the project in /srv/My Shop"],
     )?;
+    expect(
+        &host,
+        "cd ../myshop; ! shoal service rm web",
+        &["belongs to the project in /srv/My Shop"],
+    )?;
     let listed = "cd ../myshop; echo 'name: other' >x.yaml; printf '\\nCOMPOSE_FILE=compose.yaml:x.yaml' >>.env; mkdir sub; cd sub";
     expect(
         &host,

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CreateArgs {
     #[command(flatten)]
-    force: crate::journal::Force,
+    pub(super) force: crate::journal::Force,
     /// Service name (default: random)
     #[arg(long)]
     name: Option<String>,
@@ -48,7 +48,6 @@ pub(crate) struct CreateArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
-    args.force.apply();
     let wait = args.wait;
     let no_resolve_image = args.no_resolve_image;
     let with_registry_auth = args.with_registry_auth;

@@ -19,7 +19,7 @@ use shoal_api::v1;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RmArgs {
     #[command(flatten)]
-    force: crate::journal::Force,
+    pub(super) force: crate::journal::Force,
     /// Service names or IDs
     #[arg(required = true, value_name = "SERVICE", add = names(Names::Services))]
     pub(crate) services: Vec<String>,
@@ -28,7 +28,6 @@ pub(crate) struct RmArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: RmArgs) -> Result<()> {
-    args.force.apply();
     let connection = client.connect().await?;
     let mut failures = Failures::default();
     let mut removed = Vec::new();

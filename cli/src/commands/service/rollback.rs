@@ -14,7 +14,7 @@ use shoal_api::v1;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RollbackArgs {
     #[command(flatten)]
-    force: crate::journal::Force,
+    pub(super) force: crate::journal::Force,
     /// Revision number from `service history` (default: the last earlier revision that ran)
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
@@ -26,7 +26,6 @@ pub(crate) struct RollbackArgs {
 }
 
 pub(crate) async fn run(client: &Client, args: RollbackArgs) -> Result<()> {
-    args.force.apply();
     roll_back(client, &args.service, args.to, args.wait).await
 }
 

@@ -15,7 +15,7 @@ use shoal_api::v1;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ScaleArgs {
     #[command(flatten)]
-    force: crate::journal::Force,
+    pub(super) force: crate::journal::Force,
     #[command(flatten)]
     wait: WaitArgs,
     /// Services with their new replica counts
@@ -34,7 +34,6 @@ pub(crate) fn parse_scale(text: &str) -> Result<v1::Scale, String> {
 }
 
 pub(crate) async fn run(client: &Client, args: ScaleArgs) -> Result<()> {
-    args.force.apply();
     let connection = client.connect().await?;
     let request = v1::ScaleServicesRequest {
         scales: args.scales.clone(),

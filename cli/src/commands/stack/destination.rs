@@ -40,7 +40,7 @@ impl ProjectArgs {
 }
 
 /// A project, and the cluster that its commands act on.
-pub(super) struct Destination {
+pub(in crate::commands) struct Destination {
     pub(super) stack: String,
     /// Absent if the command line has only named the project.
     pub(super) project: Option<Project>,
@@ -106,6 +106,23 @@ impl Destination {
             destination.check_folder().await?;
         }
         Ok(destination)
+    }
+
+    /// Checks that the stack in which short names were found is the project's own, as the commands of `compose` do.
+    pub(in crate::commands) async fn confirm_short_names(client: &Client, project: Project) -> Result<()> {
+        let connection = client.connect().await?;
+        let mut destination = Self {
+            stack: project.stack.clone(),
+            project: Some(project),
+            compose: ComposeArgs::default(),
+            client: client.clone(),
+            is_dev: client.host.context.is_none() && connection.is_dev().await?,
+            connection,
+        };
+        if destination.is_dev {
+            destination.check_folder().await?;
+        }
+        destination.confirm_project().await
     }
 
     pub(super) fn project(&mut self) -> Result<&mut Project> {
@@ -213,7 +230,7 @@ impl Destination {
             Some(other) => Err(hinted(
                 format!("the stack {} belongs to the project in {other}", self.stack),
                 format!(
-                    "Give this project a `name`. If it is the same one, pass `-p {}`, or --force to `up` and `down`.",
+                    "Give this project a `name`. If it is the same one, use the full names of its services, or pass `-p {}`, or --force to `up` and `down`.",
                     self.stack
                 ),
             )),

@@ -159,9 +159,28 @@ secrets: {{password: {{x-shoal: {{generate: true}}}}}}"
             "cd /srv/blog; ! shoal compose cp compose.yaml web:/mark",
             "no service in common",
         ),
-        ("! shoal compose exec web ls /mark", "No such file"),
+        ("cd /srv/blog; ! shoal exec web touch /mark", "give --accept-loss"),
+        (
+            "cd /srv/blog; ! shoal cp compose.yaml web:/mark",
+            "no service in common",
+        ),
+        (
+            "cd /srv/blog; ! shoal job suspend nightly",
+            "no service in common",
+        ),
+        ("cd /srv/blog; ! shoal service rm web", "give --force"),
+        ("cd /srv/blog; shoal service ps web", "shop_web.1"),
+        (
+            "cd /srv/blog; shoal service scale --force web=1",
+            "no service in common",
+        ),
+        ("cd /srv/blog; shoal exec shop_web.1 echo reached", "reached"),
+        ("! shoal exec web ls /mark", "No such file"),
         ("shoal compose stop; shoal job ls", "stopped"),
-        ("! shoal compose cp web:/mark copy", "web, which is not running"),
+        (
+            "! shoal compose cp web:/mark copy",
+            "shop_web.1, which is not running",
+        ),
         ("shoal compose start web; shoal compose ps", "shop_web"),
         (
             "shoal compose scale web=0; ! shoal compose start web",

@@ -145,7 +145,8 @@ pub(super) async fn copy(mut destination: Destination, args: CpArgs) -> Result<(
         if matches!(container.state(), State::Running | State::Paused) {
             copied?;
         } else {
-            copied.with_context(|| format!("cannot reach the files of {name}, which is not running"))?;
+            let replica = container.name();
+            copied.with_context(|| format!("cannot reach the files of {replica}, which is not running"))?;
         }
     }
     Ok(())
