@@ -161,7 +161,7 @@ pub(crate) async fn run(
     }: Arguments,
 ) -> Result<()> {
     journal.open()?;
-    // A short name can already be a loss.
+    // Apply --force first: resolving a short name asks for confirmation if the stack belongs to another project.
     if let Command::Service(command) = &command
         && let Some(force) = command.force()
     {

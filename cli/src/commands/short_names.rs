@@ -80,7 +80,7 @@ pub(super) async fn resolve(host: HostArgs, command: &mut Command) -> Result<Cli
         });
     }
     if !only_reads(command) {
-        Destination::confirm_short_names(&found.client, project).await?;
+        Destination::confirm_short_names(&found.client.host, project).await?;
     }
     for name in references(command).into_iter().chain(&mut copied) {
         *name = found.full_names.get(name).unwrap_or(name).clone();

@@ -158,7 +158,8 @@ pub(crate) fn record_location(draft: &mut Draft<'_>, service: &Service, slot: &S
         return;
     };
     let recorded = stored.volume_nodes.get(&number);
-    // A move, restore or undelete directs the replica to another node while its newest task is still the one that it has stopped.
+    // After a move, restore or undelete has recorded another node, the newest task is still the stopped one on the former node.
+    // That task has no data there, and must not take the record back.
     let is_left_behind =
         !is_live(newest) && found.volumes.is_empty() && recorded.is_some_and(|it| it.node != found.node);
     if recorded != Some(&found) && !is_left_behind {

@@ -3,7 +3,7 @@
 use crate::{
     commands::{Client, service::list_services},
     compose_files::{ComposeArgs, Project, has_project},
-    connect::Connection,
+    connect::{Connection, HostArgs},
     failure::hinted,
     journal,
     output::note_line,
@@ -93,32 +93,34 @@ impl Destination {
             let cluster = cluster.name.as_deref().unwrap_or("the local cluster");
             note_line(&format!("Stack {stack} on {cluster}{from}{files}"));
         }
-        let connection = Connection::open(&cluster.host.resolve()?).await?;
-        let destination = Self {
-            is_dev: cluster.host.context.is_none() && connection.is_dev().await?,
-            client: Client::over(connection.clone()),
-            stack,
-            project,
-            compose,
-            connection,
-        };
+        let destination = Self::connect(&cluster.host, stack, project, compose).await?;
         if destination.is_dev && !opening.force && destination.compose.name.is_none() {
             destination.check_folder().await?;
         }
         Ok(destination)
     }
 
-    /// Checks that the stack in which short names were found is the project's own, as the commands of `compose` do.
-    pub(in crate::commands) async fn confirm_short_names(client: &Client, project: Project) -> Result<()> {
-        let connection = client.connect().await?;
-        let mut destination = Self {
-            stack: project.stack.clone(),
-            project: Some(project),
-            compose: ComposeArgs::default(),
-            client: client.clone(),
-            is_dev: client.host.context.is_none() && connection.is_dev().await?,
+    async fn connect(
+        host: &HostArgs,
+        stack: String,
+        project: Option<Project>,
+        compose: ComposeArgs,
+    ) -> Result<Self> {
+        let connection = Connection::open(&host.resolve()?).await?;
+        Ok(Self {
+            is_dev: host.context.is_none() && connection.is_dev().await?,
+            client: Client::over(connection.clone()),
+            stack,
+            project,
+            compose,
             connection,
-        };
+        })
+    }
+
+    /// Checks that the stack in which short names were found is the project's own, as the commands of `compose` do.
+    pub(in crate::commands) async fn confirm_short_names(host: &HostArgs, project: Project) -> Result<()> {
+        let stack = project.stack.clone();
+        let mut destination = Self::connect(host, stack, Some(project), ComposeArgs::default()).await?;
         if destination.is_dev {
             destination.check_folder().await?;
         }
@@ -230,7 +232,8 @@ impl Destination {
             Some(other) => Err(hinted(
                 format!("the stack {} belongs to the project in {other}", self.stack),
                 format!(
-                    "Give this project a `name`. If it is the same one, use the full names of its services, or pass `-p {}`, or --force to `up` and `down`.",
+                    "Give this project a `name`. If it is the same one, pass `-p {}`, or --force to `up` and `down`. Commands \
+                     without -p accept the full name of a service.",
                     self.stack
                 ),
             )),
