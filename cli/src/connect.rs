@@ -37,6 +37,7 @@ use shoal_api::{
         volumes_client::VolumesClient, watch_client::WatchClient,
     },
 };
+use shoal_core::model::UserRights;
 use slow_notice::SlowNotice;
 use std::{
     env, io,
@@ -294,14 +295,35 @@ impl Connection {
 
     /// Returns whether the user is limited to some stacks.
     pub(crate) async fn is_confined(&self) -> bool {
-        self.is_remote && {
-            let user = self.users().who_am_i(shoal_api::v1::WhoAmIRequest {}).await;
-            user.is_ok_and(|user| {
-                user.into_inner()
-                    .rights
-                    .is_some_and(|rights| !rights.stacks.is_empty())
-            })
+        self.confinement().await.is_some()
+    }
+
+    /// Fails if the stack is hidden from the user, to whom it would look empty.
+    pub(crate) async fn check_stack_access(&self, stack: &str) -> Result<()> {
+        match self.confinement().await.filter(|rights| !rights.has_stack(stack)) {
+            Some(rights) => Err(hinted(
+                format!("stack {stack} is not among your stacks, so you may not see or change it"),
+                format!(
+                    "Your rights cover {}. An administrator can grant more.",
+                    rights.stacks.join(", ")
+                ),
+            )),
+            None => Ok(()),
         }
+    }
+
+    /// Returns the rights of a user who is limited to some stacks.
+    async fn confinement(&self) -> Option<UserRights> {
+        if !self.is_remote {
+            return None;
+        }
+        let user = self
+            .users()
+            .who_am_i(shoal_api::v1::WhoAmIRequest {})
+            .await
+            .ok()?;
+        let rights = UserRights::try_from(user.into_inner().rights?).ok()?;
+        (!rights.stacks.is_empty()).then_some(rights)
     }
 
     pub(crate) async fn open(host: &Host) -> Result<Self> {

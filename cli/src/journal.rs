@@ -167,6 +167,13 @@ pub(crate) fn record(kind: &str, name: &str, action: StackAction, detail: &str) 
     journal.save_interim();
 }
 
+/// Returns the details of the command's changes to objects of this kind.
+pub(crate) fn details(kind: &str) -> Vec<String> {
+    let journal = journal();
+    let changes = journal.changes.iter().filter(|effect| effect.kind == kind);
+    changes.flat_map(|effect| effect.details.clone()).collect()
+}
+
 /// Returns the names of the objects of this kind that the command has removed so far.
 pub(crate) fn removed(kind: &str) -> BTreeSet<String> {
     let journal = journal();

@@ -195,9 +195,7 @@ pub(crate) fn watch_events(response: v1::WatchResponse) -> Result<Vec<WatchEvent
         Some(Response::Snapshot(batch)) => batch.objects.into_iter().filter_map(convert_object).collect(),
         Some(Response::Resync(_)) => Ok(vec![WatchEvent::Reset]),
         Some(Response::Events(batch)) => batch.events.into_iter().filter_map(convert_event).collect(),
-        Some(Response::SnapshotEnd(end)) => Ok(vec![WatchEvent::SnapshotEnd {
-            now: Timestamp(end.now),
-        }]),
+        Some(Response::SnapshotEnd(_)) => Ok(vec![WatchEvent::SnapshotEnd]),
         None => Ok(Vec::new()),
     }
 }

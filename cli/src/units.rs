@@ -8,26 +8,7 @@ use shoal_core::model::{
 };
 use std::time::Duration;
 
-/// Formats an approximate duration: `5 minutes`, `About an hour`.
-pub(crate) fn human_duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let minutes = seconds / 60;
-    // Round to the nearest hour, as Docker does.
-    let hours = (seconds + 1800) / 3600;
-    match (seconds, minutes, hours) {
-        (0, ..) => "Less than a second".to_owned(),
-        (1, ..) => "1 second".to_owned(),
-        (seconds, 0, _) => format!("{seconds} seconds"),
-        (_, 1, _) => "About a minute".to_owned(),
-        (_, minutes, _) if minutes < 60 => format!("{minutes} minutes"),
-        (_, _, 1) => "About an hour".to_owned(),
-        (_, _, hours) if hours < 48 => format!("{hours} hours"),
-        (_, _, hours) if hours < 24 * 7 * 2 => format!("{} days", hours / 24),
-        (_, _, hours) if hours < 24 * 30 * 2 => format!("{} weeks", hours / 24 / 7),
-        (_, _, hours) if hours < 24 * 365 * 2 => format!("{} months", hours / 24 / 30),
-        (_, _, hours) => format!("{} years", hours / 24 / 365),
-    }
-}
+pub(crate) use shoal_core::model::syntax::human_duration;
 
 /// Formats an age: `5 minutes ago`. A future time counts as now, to allow for clock skew.
 pub(crate) fn ago(then: WallTime, now: WallTime) -> String {

@@ -85,6 +85,7 @@ pub use rights::{PortGrant, SharedKind, SharedObject, UserRights, UserRole};
 pub use sandbox::{CgroupSettings, ConsoleSize, Sandbox, UserNamespace, UserNamespaceSupport};
 pub use services::lifecycle::{ContainerLifecycle, PendingAction, PendingChange, ServiceLifecycle};
 pub use services::outcome::{Completion, Outcome, RollbackOrigin, UsedData};
+pub use services::release::{PreviousRelease, ReleaseStatus};
 pub use services::service::{
     Dependency, FailureAction, Mode, ModeKind, Placement, PortMode, Preference, PreviousSpec, Protocol,
     PublishedPort, Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec,

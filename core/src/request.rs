@@ -41,6 +41,7 @@ mod quota;
 pub mod rejection;
 mod replicas;
 mod response;
+mod rollback;
 mod route_conflicts;
 mod routing;
 pub(crate) mod second_writers;
@@ -90,7 +91,7 @@ pub use routing::RoutingChange;
 use service::ServiceUpdate;
 pub(crate) use service_run::is_active as is_active_run;
 pub use service_run::{RunOptions, RunSource};
-pub use stack::{DeployOptions, DownOptions, ProjectClaim, review_claim};
+pub use stack::{DeployOptions, DownOptions, ProjectClaim, ServiceSource, review_claim};
 use transaction::Transaction;
 pub use trust::{MAX_APPROVED_IMAGES, TrustChange};
 pub use user::UserChange;
@@ -509,7 +510,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Reject
             reference,
             version,
             to,
-        } => service::roll_back(tx, reference, *version, *to),
+        } => rollback::by_user(tx, reference, *version, *to),
         Request::RestorePreviousSpec { reference, version } => {
             previous_spec::restore(tx, reference, *version)
         }

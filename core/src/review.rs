@@ -115,7 +115,7 @@ impl<'a> Transition<'a> {
             ],
             Intent::Remove => &[backups::findings, routes::findings],
             Intent::Operate => &[writers::findings],
-            Intent::Indirect => &[writers::findings, jobs::findings, drains::findings],
+            Intent::Indirect => &[writers::findings, drains::findings],
             Intent::Literal => &[],
         };
         let found = known.chain(checks.iter().flat_map(|check| check(self)));

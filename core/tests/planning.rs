@@ -26,6 +26,9 @@ mod deploys;
 #[path = "planning/growth.rs"]
 mod growth;
 #[cfg(test)]
+#[path = "planning/handovers.rs"]
+mod handovers;
+#[cfg(test)]
 #[path = "planning/identity.rs"]
 mod identity;
 #[cfg(test)]
@@ -66,6 +69,9 @@ mod powers;
 #[path = "planning/properties.rs"]
 mod properties;
 #[cfg(test)]
+#[path = "planning/releases.rs"]
+mod releases;
+#[cfg(test)]
 #[path = "planning/restore.rs"]
 mod restore;
 #[cfg(test)]
@@ -81,8 +87,14 @@ mod routing;
 #[path = "planning/scenarios.rs"]
 mod scenarios;
 #[cfg(test)]
+#[path = "planning/shop.rs"]
+mod shop;
+#[cfg(test)]
 #[path = "planning/upgrade.rs"]
 mod upgrade;
+#[cfg(test)]
+#[path = "planning/verdicts.rs"]
+mod verdicts;
 #[cfg(test)]
 #[path = "planning/volume_operations.rs"]
 mod volume_operations;

@@ -6,6 +6,7 @@ pub(crate) mod acme;
 pub(crate) mod alerts;
 pub(crate) mod autoscaler;
 pub mod backup;
+mod changes;
 pub(crate) mod floating;
 pub(crate) mod hooks;
 pub(crate) mod membership;

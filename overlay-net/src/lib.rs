@@ -36,5 +36,5 @@ pub use engine::{
 };
 pub use net::{Net, NetConfig, OpenError, purge};
 pub use nodes::{Defect, Unreachable};
-pub use sockets::open_connections;
+pub use sockets::{open_connections, reachable_ports};
 pub use sys::memory;

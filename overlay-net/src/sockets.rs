@@ -74,6 +74,13 @@ pub fn open_connections() -> Result<Vec<(u16, IpAddr)>, NetlinkError> {
         .collect())
 }
 
+/// Returns the TCP ports on which the calling thread's namespace listens, other than only on its loopback device.
+pub fn reachable_ports() -> std::io::Result<std::collections::BTreeSet<u16>> {
+    let addresses = listeners(crate::desired::Protocol::Tcp)?.into_iter();
+    let outward = addresses.filter(|address| !address.ip().is_loopback());
+    Ok(outward.map(|address| address.port()).collect())
+}
+
 /// Returns the addresses of the listening TCP sockets or the bound UDP sockets in the calling thread's namespace.
 pub(crate) fn listeners(protocol: crate::desired::Protocol) -> std::io::Result<Vec<SocketAddr>> {
     if protocol == crate::desired::Protocol::Tcp {

@@ -7,6 +7,7 @@ pub mod disk;
 pub mod docker_socket;
 pub mod health;
 pub(crate) mod hooks;
+mod listeners;
 mod masking;
 pub mod name;
 pub(crate) mod network_probe;

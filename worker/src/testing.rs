@@ -40,6 +40,7 @@ pub(crate) fn assigned(number: u32) -> AssignedTask {
         },
         service_lifecycle: Default::default(),
         keeps_anonymous_volumes: false,
+        is_provisional: false,
         payloads: Vec::new(),
     }
 }

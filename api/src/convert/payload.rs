@@ -36,6 +36,7 @@ wire_struct!(PayloadVersion <=> v1::PayloadVersion {
     content,
     template,
     kept,
+    is_rotation,
 });
 
 wire_struct!(KeptSecret <=> v1::KeptSecret {

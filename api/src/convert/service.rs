@@ -9,9 +9,9 @@ use super::{
 use crate::v1;
 use shoal_core::model::{
     Completion, Dependency, EndpointMode, FailureAction, Mode, Outcome, PendingAction, PendingChange,
-    Placement, PortMode, Preference, PreviousSpec, Protocol, PublishedPort, Removal, RestartCondition,
-    RestartPolicy, Revision, RevisionKey, RollbackOrigin, Service, ServiceSpec, StartCondition, TaskSpec,
-    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, UsedData, VolumeNode,
+    Placement, PortMode, Preference, PreviousRelease, PreviousSpec, Protocol, PublishedPort, ReleaseStatus,
+    Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, RollbackOrigin, Service, ServiceSpec,
+    StartCondition, TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, UsedData, VolumeNode,
 };
 
 same_variants!(RestartCondition, v1::RestartCondition, None, OnFailure, Any);
@@ -50,6 +50,19 @@ wire_struct!(Service <=> v1::Service {
     previous_spec,
     automation with OmitDefault,
     pending,
+    release with OmitDefault,
+});
+
+wire_struct!(ReleaseStatus <=> v1::ReleaseStatus {
+    previous,
+    deploy,
+    code,
+    is_withdrawn,
+});
+
+wire_struct!(PreviousRelease <=> v1::PreviousRelease {
+    revision,
+    moved_routes,
 });
 
 wire_struct!(PendingChange <=> v1::PendingChange {
@@ -59,7 +72,7 @@ wire_struct!(PendingChange <=> v1::PendingChange {
     since,
 });
 
-same_variants!(PendingAction, v1::PendingAction, Stop, Restart, Roll);
+same_variants!(PendingAction, v1::PendingAction, Stop, Restart, Roll, RollBack);
 
 wire_struct!(PreviousSpec <=> v1::PreviousSpec {
     revision,

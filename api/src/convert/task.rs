@@ -87,6 +87,7 @@ wire_struct!(Task <=> v1::Task {
     stop with OmitDefault,
     run,
     dismissed,
+    is_provisional,
 });
 
 wire_struct!(RestartHistory <=> v1::Restarts {
@@ -109,6 +110,7 @@ wire_struct!(TaskStatus <=> v1::TaskStatus {
     reason with UnknownIsNone,
     oom_kills,
     has_anonymous_volumes,
+    listening,
 });
 
 wire_struct!(Wait <=> v1::Wait {

@@ -31,8 +31,9 @@ pub(crate) use why::explain;
 
 use super::Client;
 use crate::args::examples;
-use crate::progress::{FollowOptions, Omissions};
+use crate::{connect::Connection, progress::Wait};
 use anyhow::Result;
+use shoal_core::report::verdict::Goal;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 #[command(defer = true)]
@@ -53,7 +54,7 @@ pub(crate) enum ServiceCommand {
     /// Update a service
     #[command(after_help = examples::SERVICE_UPDATE)]
     Update(Box<update::UpdateArgs>),
-    /// Revert a service to its last working revision, or to a given one
+    /// Revert a service to its previous release, or to a given revision
     #[command(after_help = examples::SERVICE_ROLLBACK)]
     Rollback(rollback::RollbackArgs),
     /// List the revisions of a service
@@ -123,42 +124,26 @@ pub(crate) struct WaitArgs {
     /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    #[arg(skip)]
+    pub(crate) limit: Option<std::time::Duration>,
 }
 
 impl WaitArgs {
-    /// Waits for the services with these IDs to converge, unless `--detach` was given.
-    pub(crate) async fn wait(
-        self,
-        connection: &crate::connect::Connection,
-        services: Vec<String>,
-    ) -> Result<()> {
-        let options = FollowOptions {
-            services,
-            ..FollowOptions::default()
-        };
-        self.wait_and_check(connection, options, async |_| Omissions::default())
+    /// Waits until the services with these IDs are ready, unless `--detach` was given.
+    pub(crate) async fn wait(self, connection: &Connection, services: Vec<String>) -> Result<()> {
+        self.apply(Wait::of_ids(&services, Goal::Ready)?)
+            .follow(connection)
             .await
     }
 
-    /// Like `wait`, and then reports the omissions that `check` finds.
-    pub(crate) async fn wait_and_check(
-        self,
-        connection: &crate::connect::Connection,
-        options: FollowOptions,
-        check: impl AsyncFnOnce(bool) -> Omissions,
-    ) -> Result<()> {
-        if self.detach || options.services.is_empty() {
-            return Ok(());
+    /// Returns the wait as the flags change it.
+    pub(crate) fn apply(self, mut wait: Wait) -> Wait {
+        if self.detach {
+            wait.targets.clear();
         }
-        crate::progress::follow(
-            connection,
-            FollowOptions {
-                quiet: self.quiet,
-                ..options
-            },
-            check,
-        )
-        .await
+        wait.quiet = self.quiet;
+        wait.limit = self.limit;
+        wait
     }
 }
 

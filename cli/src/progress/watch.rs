@@ -6,17 +6,20 @@ use crate::{
     connect::Connection,
     response::{is_transient, rpc_error, watch_events},
 };
-use anyhow::{Result, bail};
-use shoal_api::v1;
-use shoal_core::model::{Service, ServiceId, Task, Timestamp};
+use anyhow::{Context, Result, bail};
+use shoal_api::v1::{self, watch_response::Response};
+use shoal_core::{
+    model::{Service, ServiceId, Task},
+    store::{Object, StoreView},
+};
 use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
 /// How long to keep reconnecting. Enough for a daemon restart or a leader election.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between attempts.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// An event from the watch.
 #[derive(Clone, Debug)]
@@ -27,10 +30,8 @@ pub(crate) enum WatchEvent {
     TaskRemoved(Box<Task>),
     /// Discard all state: a new snapshot follows.
     Reset,
-    /// The end of the snapshot, taken at this cluster time. Later events are live changes.
-    SnapshotEnd {
-        now: Timestamp,
-    },
+    /// The end of the snapshot. Later events are live changes.
+    SnapshotEnd,
 }
 
 pub(crate) struct Watch<'c> {
@@ -63,14 +64,46 @@ pub(crate) async fn watch_service<T>(
                     None => exists = true,
                 },
                 WatchEvent::Reset => exists = false,
-                WatchEvent::SnapshotEnd { .. } if exists => {}
-                WatchEvent::SnapshotEnd { .. } | WatchEvent::ServiceRemoved(_) => {
+                WatchEvent::SnapshotEnd if exists => {}
+                WatchEvent::SnapshotEnd | WatchEvent::ServiceRemoved(_) => {
                     bail!("the service was removed")
                 }
                 WatchEvent::Task(_) | WatchEvent::TaskRemoved(_) => {}
             }
         }
     }
+}
+
+/// Applies a response to a copy of the state, and returns whether the view is complete.
+pub(crate) fn mirror(view: &mut StoreView, response: v1::WatchResponse) -> Result<bool> {
+    let is_complete = matches!(
+        response.response,
+        Some(Response::SnapshotEnd(_) | Response::Events(_))
+    );
+    match response.response {
+        Some(Response::Resync(_)) => *view = StoreView::default(),
+        Some(Response::Snapshot(batch)) => {
+            for object in batch.objects {
+                view.put(object.try_into()?);
+            }
+        }
+        Some(Response::Events(batch)) => {
+            for event in batch.events {
+                let kind = event.kind();
+                let object = Object::try_from(
+                    event
+                        .object
+                        .context("the manager sent an event without its object")?,
+                )?;
+                match kind {
+                    v1::EventKind::Removed => drop(view.delete(&object.key())),
+                    _ => view.put(object),
+                }
+            }
+        }
+        Some(Response::SnapshotEnd(_)) | None => {}
+    }
+    Ok(is_complete)
 }
 
 impl<'c> Watch<'c> {
@@ -92,12 +125,21 @@ impl<'c> Watch<'c> {
     /// Returns the next batch of events. Cancel-safe: no events are lost, but the delay before a reconnect
     /// starts over.
     pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>> {
+        watch_events(self.next_response().await?)
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.events.is_some()
+    }
+
+    /// Like `next`, but returns the manager's message. A reconnect appears as a request to resync.
+    pub(super) async fn next_response(&mut self) -> Result<v1::WatchResponse> {
         loop {
             let status = match &mut self.events {
                 Some(events) => match events.next().await {
                     Some(Ok(response)) => {
                         self.lost_at = None;
-                        return watch_events(response);
+                        return Ok(response);
                     }
                     Some(Err(status)) => status,
                     None => Status::unavailable("the manager ended the watch"),
@@ -107,7 +149,9 @@ impl<'c> Watch<'c> {
                     match self.connection.watch().watch(self.request.clone()).await {
                         Ok(events) => {
                             self.events = Some(events.into_inner());
-                            return Ok(vec![WatchEvent::Reset]);
+                            return Ok(v1::WatchResponse {
+                                response: Some(Response::Resync(v1::Resync::default())),
+                            });
                         }
                         Err(status) => status,
                     }

@@ -290,6 +290,7 @@ mod tests {
         Summary {
             service: Service {
                 pending: None,
+                release: Default::default(),
                 id: ServiceId::mint(&mut ids),
                 meta: Meta::default(),
                 spec,

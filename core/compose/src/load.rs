@@ -144,6 +144,8 @@ pub struct Loaded {
     pub writable_binds: BTreeSet<String>,
     /// The services that have `deploy.update_config`.
     pub with_update_config: BTreeSet<String>,
+    /// The services that have a `failure_action` in it.
+    pub with_failure_action: BTreeSet<String>,
     /// A copy of `Options::project_dir`.
     pub project_dir: String,
     /// Display names of the Compose files and the files of variables that were read, in order.
@@ -481,6 +483,7 @@ fn classify(
         .filter_map(|it| Some((it.name.clone(), it.mirror?)))
         .collect();
     loaded.with_update_config = service::with_any(services, &["deploy.update_config"]);
+    loaded.with_failure_action = service::with_any(services, &["deploy.update_config.failure_action"]);
     loaded.with_restart = service::with_any(services, &["restart", "deploy.restart_policy"]);
     // Invalid profiles have been reported already.
     let mut reader = Reader {

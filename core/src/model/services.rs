@@ -6,6 +6,7 @@ pub mod kept_files;
 pub(super) mod lifecycle;
 pub(super) mod outcome;
 pub mod reason_texts;
+pub(super) mod release;
 pub(super) mod service;
 pub mod task;
 pub mod task_labels;

@@ -25,6 +25,6 @@ pub use security::{SecurityOpt, parse_security_opt};
 pub use suggest::nearest;
 pub use text::{CommentStyle, decode, decode_with_comments};
 pub use tmpfs::{UnsupportedTmpfsOption, parse_tmpfs, tmpfs_mount};
-pub use units::{parse_duration, parse_duration_lossy, parse_scaled};
+pub use units::{human_duration, parse_duration, parse_duration_lossy, parse_scaled};
 pub use volume::{VolumeFields, VolumeOptions};
 pub use words::{UnclosedQuote, WordStyle, Words, split_words};

@@ -4,10 +4,11 @@
 //! restarted, moved and added with the previous revision.
 
 use crate::{
-    model::{CANARY_SLOT_BASE, CanaryStatus, Service, Slot, TaskState, Timestamp, UpdateState},
+    model::{CANARY_SLOT_BASE, CanaryStatus, Service, Slot, Timestamp, UpdateState},
     plan::{
         dispatcher::TableCanary,
         draft::Draft,
+        listeners,
         orchestrator::{
             replicated,
             tasks::{InheritedState, create, is_live, slot_tasks},
@@ -88,7 +89,7 @@ pub(crate) fn observe(draft: &mut Draft<'_>, service: &Service) -> Option<Timest
         slot_tasks(draft.view(), service, &Slot::Replica(number))
             .iter()
             .any(|task| {
-                is_live(task) && task.revision == service.revision && task.status.state == TaskState::Running
+                is_live(task) && task.revision == service.revision && listeners::is_serving(service, task)
             })
     });
     let healthy_since = is_healthy.then(|| status.healthy_since.unwrap_or(draft.now));

@@ -62,12 +62,14 @@ pub(crate) fn transitive(view: &StoreView, service: &Service) -> BTreeSet<String
 
 /// Returns whether another service of its stack waits for this one to complete, as for a migration.
 pub(crate) fn is_awaited(view: &StoreView, service: &Service) -> bool {
-    let others = service
-        .stack
-        .iter()
-        .flat_map(|stack| view.services_of_stack(stack));
-    let mut dependencies = others.flat_map(|other| &other.spec.depends_on);
-    dependencies.any(|it| it.condition == StartCondition::Completed && it.service == service.spec.name)
+    is_needed(view, service, StartCondition::Completed)
+}
+
+/// Returns whether another service of its stack depends on this one with the condition.
+pub(crate) fn is_needed(view: &StoreView, service: &Service, condition: StartCondition) -> bool {
+    let name = &service.spec.name;
+    let stack = service.stack.as_ref();
+    stack.is_some_and(|stack| view.dependencies_from(stack, condition, name).next() == Some(name))
 }
 
 /// Computes the stop order of services that are removed together. Returns a `Removal` for each one that has

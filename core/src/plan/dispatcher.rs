@@ -19,7 +19,7 @@ mod task_change;
 mod tests;
 
 pub use assignment::{Assignments, Position, TaskAssignment, payload_contents};
-pub use report::TaskReport;
+pub use report::{MAX_PORTS, TaskReport};
 pub use scope::tables_for;
 pub use session_start::SessionStart;
 pub use sessions::Sessions;

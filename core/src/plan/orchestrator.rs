@@ -10,6 +10,7 @@ pub(crate) mod census;
 pub(crate) mod drain;
 pub(crate) mod eviction;
 pub(crate) mod global;
+pub(crate) mod handover;
 pub(crate) mod job;
 pub(crate) mod replicated;
 pub(crate) mod sharing;

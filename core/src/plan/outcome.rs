@@ -4,12 +4,12 @@
 //! may have proven the revision. Only [`record`] writes an outcome.
 
 use crate::{
-    model::{
-        Mode, Outcome, RestartCondition, Revision, Service, Slot, Task, TaskState, Timestamp, UpdateState,
-    },
+    model::{Mode, Outcome, Revision, Service, Slot, Task, Timestamp, UpdateState},
     plan::{
         dependencies::{self, completion},
         draft::Draft,
+        listeners,
+        one_offs::{has_finished, may_finish},
         orchestrator::{
             job::JobSlots,
             tasks::{has_unschedulable_node, is_live},
@@ -36,12 +36,12 @@ pub(crate) fn of_present_tasks(view: &StoreView, service: &Service, now: Timesta
     if tracked_revision(view, service).is_none() {
         return Outcome::Unproven;
     }
-    let has_ended = may_end(service) && completion::has_completed(view, service);
+    let has_ended = completion::has_completed(view, service) && may_finish(view, service);
     let has_lasted = good_at(view, service).is_some_and(|due| due <= now) && is_proven_by_time(view, service);
     let mut tasks = view.tasks_of_service(&service.id);
     if has_ended || has_lasted {
         Outcome::Good
-    } else if tasks.any(|task| task.revision == service.revision && has_failed(service, task)) {
+    } else if tasks.any(|task| task.revision == service.revision && has_failed(view, service, task)) {
         Outcome::Failed
     } else {
         Outcome::Unproven
@@ -50,22 +50,26 @@ pub(crate) fn of_present_tasks(view: &StoreView, service: &Service, now: Timesta
 
 /// Stores a failure of the slot's tasks. Returns when to call [`reconcile`], if the slot may prove the revision.
 pub(crate) fn observe_slot(draft: &mut Draft<'_>, service: &Service, slot: &Slot) -> Option<Timestamp> {
-    let outcome = tracked_revision(draft.view(), service)?.outcome;
-    let tasks = draft.view().tasks_of_slot(&service.id, slot);
+    let view = draft.view();
+    let outcome = tracked_revision(view, service)?.outcome;
+    let tasks = view.tasks_of_slot(&service.id, slot);
     let tasks = Vec::from_iter(tasks.filter(|task| task.revision == service.revision));
     if outcome == Outcome::Good {
         return tasks
             .iter()
-            .any(|task| has_completed(service, task))
+            .any(|task| has_finished(view, service, task))
             .then_some(draft.now);
     }
     // A change of any slot can complete a global service, or remove the last old task of a paused update.
     let due = if service.spec.mode.is_global() || is_paused(service) {
         Some(draft.now)
     } else {
-        tasks.iter().filter_map(|task| proven_at(service, task)).min()
+        tasks
+            .iter()
+            .filter_map(|task| proven_at(view, service, task))
+            .min()
     };
-    if tasks.iter().any(|task| has_failed(service, task)) {
+    if tasks.iter().any(|task| has_failed(view, service, task)) {
         record(draft, service, Outcome::Failed);
     }
     due
@@ -79,7 +83,8 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, job: &JobSlots
     if matches!(service.spec.mode, Mode::ReplicatedJob { .. }) && is_one_run && !job.is_idle(view, service) {
         return None;
     }
-    if revision.completion.is_none() && may_end(service) && completion::has_completed(view, service) {
+    if revision.completion.is_none() && completion::has_completed(view, service) && may_finish(view, service)
+    {
         let completion = service.stack.as_ref().map(|_| completion::of(view, service));
         draft.put_revision(Revision {
             completion,
@@ -129,7 +134,8 @@ fn is_proven_by_time(view: &StoreView, service: &Service) -> bool {
 fn has_started(view: &StoreView, service: &Service) -> bool {
     let tasks = || view.tasks_of_service(&service.id);
     let is_started = |task: &Task| {
-        task.revision == service.revision && (task.status.started.is_some() || has_completed(service, task))
+        let has_started = task.status.started.is_some() && listeners::closed_port(service, task).is_none();
+        task.revision == service.revision && (has_started || has_finished(view, service, task))
     };
     // A deploy does not wait for the run of a scheduled job.
     let is_idle = service.runs_on_request() || tasks().all(|task| task.revision != service.revision);
@@ -163,7 +169,7 @@ fn good_at(view: &StoreView, service: &Service) -> Option<Timestamp> {
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => {
             let mut live = tasks.filter(|task| is_live(task));
             let latest = live.try_fold(None, |latest, task| {
-                Some(latest.max(Some(proven_at(service, task)?)))
+                Some(latest.max(Some(proven_at(view, service, task)?)))
             });
             if service.unpromoted_canary().is_none() {
                 latest.flatten()
@@ -172,39 +178,30 @@ fn good_at(view: &StoreView, service: &Service) -> Option<Timestamp> {
             }
         }
         None | Some(UpdateState::Completed | UpdateState::RolledBack) => {
-            tasks.filter_map(|task| proven_at(service, task)).min()
+            tasks.filter_map(|task| proven_at(view, service, task)).min()
         }
     }
 }
 
 /// Returns when a task of the current revision has completed or outlived the monitor period, or will have.
-fn proven_at(service: &Service, task: &Task) -> Option<Timestamp> {
+fn proven_at(view: &StoreView, service: &Service, task: &Task) -> Option<Timestamp> {
     if task.revision != service.revision {
         return None;
     }
-    if has_completed(service, task) {
+    if has_finished(view, service, task) {
         return Some(task.status.at);
     }
     let due = task.status.started?.after(service.spec.update.monitor);
     let lasts = if task.status.state.is_terminal() {
         task.status.at > due
     } else {
-        is_live(task)
+        is_live(task) && listeners::closed_port(service, task).is_none()
     };
     lasts.then_some(due)
 }
 
-fn has_failed(service: &Service, task: &Task) -> bool {
-    restart::ended_by_itself(task) && !restart::was_lost(task) && !has_completed(service, task)
-}
-
-fn has_completed(service: &Service, task: &Task) -> bool {
-    task.status.state == TaskState::Complete && may_end(service)
-}
-
-/// Returns whether exit code 0 is a success, and no reason for a restart.
-fn may_end(service: &Service) -> bool {
-    service.spec.mode.is_job() || service.spec.task.restart.condition != RestartCondition::Any
+fn has_failed(view: &StoreView, service: &Service, task: &Task) -> bool {
+    restart::ended_by_itself(task) && !restart::was_lost(task) && !has_finished(view, service, task)
 }
 
 fn is_paused(service: &Service) -> bool {

@@ -113,6 +113,7 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     // Keep the rollback targets.
     let previous = service.and_then(|service| service.previous_revision);
     let of_previous_spec = service.and_then(|service| Some(service.previous_spec.as_ref()?.revision));
+    let of_previous_release = service.and_then(|service| Some(service.release.previous.as_ref()?.revision));
     // The outcome of the stack's deploy is that of its revisions.
     let stack = service.and_then(|service| view.stack(service.stack.as_ref()?));
     let deployed = stack.and_then(|stack| stack.deployed.get(id)).copied();
@@ -123,7 +124,9 @@ pub(crate) fn reap_revisions(draft: &mut Draft<'_>, id: &ServiceId) {
     let unreferenced: Vec<u64> = numbers
         .into_iter()
         .filter(|number| !view.has_tasks_of_revision(&key(number)))
-        .filter(|number| ![current, previous, of_previous_spec, deployed].contains(&Some(*number)))
+        .filter(|number| {
+            ![current, previous, of_previous_spec, of_previous_release, deployed].contains(&Some(*number))
+        })
         .collect();
     for number in unreferenced
         .iter()

@@ -13,7 +13,7 @@ pub const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 pub const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// A task that ran this long resets the backoff.
-const BACKOFF_RESET_AFTER: Duration = MAX_BACKOFF;
+pub(crate) const BACKOFF_RESET_AFTER: Duration = MAX_BACKOFF;
 
 /// Maximum number of restart times kept for a policy with a window. It also caps `max_attempts` for such a
 /// policy.
@@ -78,6 +78,13 @@ pub fn is_final(policy: &RestartPolicy, task: &Task) -> bool {
     };
     done || task.status.reason == Some(TaskReason::KilledByUser)
         || (ended_by_itself(task) && !was_lost(task) && exhausted(policy, task))
+}
+
+/// Returns when the task ended that this one restarts. The task history may no longer have it.
+pub(crate) fn last_exit(policy: &RestartPolicy, task: &Task) -> Option<Timestamp> {
+    let delay = policy.delay.unwrap_or_else(|| backoff(task.restarts.streak));
+    let waited = task.not_before?.since(Timestamp::ZERO);
+    Some(Timestamp::ZERO.after(waited.saturating_sub(delay)))
 }
 
 /// Returns whether the task ended without the managers requesting it.

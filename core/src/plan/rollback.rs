@@ -5,8 +5,11 @@
 //! kept, and the others are quarantined.
 
 use crate::{
-    model::{PayloadKey, Revision, RevisionKey, Service, UpdateStatus},
-    plan::outcome,
+    model::{
+        PayloadKey, Revision, RevisionKey, RollbackOrigin, Service, Timestamp, UpdateState, UpdateStatus,
+        WallTime,
+    },
+    plan::{outcome, releases},
     request::{
         endpoint::{AllocationContext, build_resolved},
         rejection::{Rejection, RejectionCode},
@@ -75,6 +78,29 @@ pub(crate) fn running_payloads(
         .unwrap_or(wanted)
 }
 
+/// Returns the status of a rollback that begins now.
+pub(crate) fn status(
+    revision: u64,
+    origin: RollbackOrigin,
+    message: String,
+    now: Timestamp,
+    wall: WallTime,
+) -> UpdateStatus {
+    UpdateStatus {
+        state: UpdateState::RollingBack,
+        message,
+        revision,
+        since: now,
+        started_at: wall,
+        finished_at: None,
+        monitor_until: None,
+        canary: None,
+        moved_routes: Vec::new(),
+        rollback_origin: Some(origin),
+        blocked: None,
+    }
+}
+
 /// Returns the service restored to the revision of `status`. The caller stores it.
 pub(crate) fn restore(
     ctx: &mut AllocationContext<'_>,
@@ -124,6 +150,12 @@ pub(crate) fn restore(
     };
     status.revision = next.revision;
     if number != service.revision {
+        next.release = releases::after_rollback(ctx.view, service, revision, status.rollback_origin);
+        if status.rollback_origin == Some(RollbackOrigin::Updater) {
+            // Another rollback must not return to the revision that has just failed.
+            next.previous_revision = None;
+            next.previous_spec = None;
+        }
         status.moved_routes = routes::retarget(
             &mut next.spec.routing.routes,
             &routes::at_revision(service, number),

@@ -3,7 +3,6 @@
 //! All state is in the store, so a new leader continues where the old one stopped. The planner calls it for
 //! services with an update in progress. Restarting failed tasks remains the orchestrator's job.
 
-mod image_probe;
 mod progress;
 mod stage;
 
@@ -11,25 +10,26 @@ pub(crate) use progress::UpdateProgress;
 
 use crate::{
     model::{
-        Availability, DesiredState, FailureAction, Outcome, RollbackOrigin, Service, Slot, TaskId, TaskState,
+        Availability, DesiredState, FailureAction, Outcome, RollbackOrigin, Service, Slot, Task, TaskId,
         Timestamp, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, WaitCause, reason_texts::REPLACED,
     },
     plan::{
         canary, dependencies,
         draft::Draft,
+        equivalence, listeners, one_offs,
         orchestrator::{
-            sharing,
+            handover, sharing,
             slot::{current_task, has_failed, is_desired, is_updating},
-            tasks::{InheritedState, create, has_unschedulable_node, slot_tasks, stop_with_cause},
+            tasks::{InheritedState, create, slot_tasks, stop_with_cause},
         },
-        outcome, rollback,
+        outcome, releases, rollback,
     },
     request::second_writers,
     store::StoreView,
 };
 
-/// How often an update checks the sidecars that it waits for. Their changes do not wake it.
-const SIDECAR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
+/// How often an update checks the sidecars or the migration that it waits for. Their changes do not wake it.
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Advances a service's update, replacing at most `budget` slots. Returns when to run again even if nothing
 /// changes.
@@ -37,11 +37,9 @@ const SIDECAR_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_mil
 /// The first case that applies wins, for updates and rollbacks alike:
 /// - Too many new tasks failed while monitored: pause until the user updates again, or roll back.
 /// - Canaries wait for their promotion: replace only their slots.
-/// - An automatic rollback has not prepared a task yet: replace only slots that run nothing, and pause if they fail.
+/// - Dependencies or a running migration are awaited: replace only slots that run nothing.
 /// - The slots in progress, in their delay or with a starting sidecar use up the parallelism: wait.
-/// - A slot is still old. With stop-first, stop its task and create the new one, which is held until the old
-///   one has stopped. With start-first, create the new one; the slot orchestrator stops the old one once it
-///   runs.
+/// - A slot is still old: create its new task. `handover` stops the old one.
 /// - No old slot is left: monitor the last one, then finish.
 pub(crate) fn reconcile(
     draft: &mut Draft<'_>,
@@ -50,21 +48,40 @@ pub(crate) fn reconcile(
     budget: usize,
 ) -> Option<Timestamp> {
     let update = service.update.as_ref()?;
-    if !is_updating(service) {
+    if !is_updating(service) || service.awaits_rollback() {
         return None;
     }
     let config = config(service, update);
-    if let Some(reason) = failure(draft.view(), service, progress, config) {
+    if let Some(reason) = failure(draft, service, progress, config) {
         fail(draft, service, config, &reason);
         return None;
     }
+    let before = draft.len();
+    let due = advance(draft, service, update, progress, budget);
+    // Without a time, the planner calls again after a change.
+    if due.is_none() && draft.len() != before {
+        return None;
+    }
+    due.into_iter()
+        .chain(progress.next_listening_deadline(draft.now))
+        .min()
+}
+
+fn advance(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    update: &UpdateStatus,
+    progress: &UpdateProgress,
+    budget: usize,
+) -> Option<Timestamp> {
     if service.unpromoted_canary().is_some() {
         for slot in progress.old().filter(|slot| slot.is_canary()) {
-            replace(draft, service, slot, UpdateOrder::StopFirst);
+            replace(draft, service, slot);
         }
         return canary::observe(draft, service);
     }
-    let (in_progress, skipped) = progress.in_progress_and_skipped(draft.view(), service);
+    let config = config(service, update);
+    let (in_progress, skipped) = progress.in_progress_and_skipped(draft.view(), service, draft.now);
     let is_stalled = progress.old().next().is_none() && in_progress == 0;
     let reason = if is_stalled {
         blocked(draft.view(), progress)
@@ -90,25 +107,21 @@ pub(crate) fn reconcile(
             monitor_last(draft, service, update, config)
         };
     }
-    if service.awaits_dependencies {
-        // The new revision is waiting for its dependencies. Keep the running tasks, and replace only slots
-        // that have none. If no old slot is left, the update finishes without waiting for dependencies.
+    let awaits_migration = one_offs::blocking_migration(draft.view(), service).is_some();
+    if service.awaits_dependencies || awaits_migration {
+        // Keep the running tasks. If no old slot is left, the update finishes without waiting.
         for slot in progress.old_and_idle().take(budget) {
-            replace(draft, service, slot, UpdateOrder::StopFirst);
+            replace(draft, service, slot);
         }
-        return None;
+        return awaits_migration.then(|| draft.now.after(POLL_INTERVAL));
     }
     let sidecars = sharing::starting_sidecars(draft.view(), service, draft.now);
-    let poll_at = (sidecars > 0).then(|| draft.now.after(SIDECAR_POLL_INTERVAL));
+    let poll_at = (sidecars > 0).then(|| draft.now.after(POLL_INTERVAL));
     let retry_at = poll_at.or(progress.delay_ends_after(draft.now).next());
     let delayed = progress.delay_ends_after(draft.now).count();
     let free = parallelism(config).saturating_sub(in_progress + delayed.max(sidecars));
-    let slots: Vec<&Slot> = match progress.image_probe().allowed() {
-        Some(allowed) => allowed.take(free.min(budget)).collect(),
-        None => progress.old().take(free.min(budget)).collect(),
-    };
-    for slot in slots {
-        replace(draft, service, slot, order(service, config));
+    for slot in progress.old().take(free.min(budget)) {
+        replace(draft, service, slot);
     }
     if free == 0 { retry_at } else { None }
 }
@@ -160,56 +173,64 @@ pub(crate) fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a Upd
     }
 }
 
-fn replace(draft: &mut Draft<'_>, service: &Service, slot: &Slot, order: UpdateOrder) {
-    let has_successor = is_desired(draft.view(), service, slot);
+fn replace(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     let tasks = slot_tasks(draft.view(), service, slot);
     let live = current_task(service, &tasks);
-    // Only a running task is worth keeping until its replacement has started.
-    let serving = live.filter(|live| has_successor && live.status.state == TaskState::Running);
-    // If the old task's node is unschedulable (paused, for example), the new task needs another node. Keep
-    // the old task running until the new one has a node, even with stop-first.
-    let awaits_node = order == UpdateOrder::StopFirst
-        && service.endpoint.reserved.is_empty()
-        && serving.is_some_and(|live| has_unschedulable_node(draft.view(), live));
-    let stays = awaits_node || (order == UpdateOrder::StartFirst && serving.is_some());
-    if let Some(live) = live
-        && !stays
-    {
-        stop_with_cause(
-            draft,
-            live,
-            DesiredState::Shutdown,
-            REPLACED,
-            Some(WaitCause::Replaced),
-        );
-    }
-    if has_successor {
+    if let Some(live) = live.filter(|live| equivalence::can_adopt(draft.view(), service, live)) {
+        draft.put_task(Task {
+            revision: service.revision,
+            ..Task::clone(live)
+        });
+    } else if is_desired(draft.view(), service, slot) {
+        // A task that has no process is in the way of its successor, and must not be started meanwhile.
+        if let Some(live) = live.filter(|live| !live.status.has_run()) {
+            stop_replaced(draft, live);
+        }
         create(draft, service, slot, InheritedState::default());
+        let tasks = slot_tasks(draft.view(), service, slot);
+        if let Some(new) = current_task(service, &tasks) {
+            handover::stop_predecessors(draft, service, new, &tasks);
+        }
+    } else if let Some(live) = live {
+        stop_replaced(draft, live);
     }
+}
+
+fn stop_replaced(draft: &mut Draft<'_>, task: &Task) {
+    stop_with_cause(
+        draft,
+        task,
+        DesiredState::Shutdown,
+        REPLACED,
+        Some(WaitCause::Replaced),
+    );
 }
 
 /// Returns the reason to apply the failure action, if there is one.
 fn failure(
-    view: &StoreView,
+    draft: &Draft<'_>,
     service: &Service,
     progress: &UpdateProgress,
     config: &UpdateConfig,
 ) -> Option<String> {
+    let view = draft.view();
     // A migration may fail as often as its restart policy allows.
     let is_final = |id: &&TaskId| {
         let slot = view.task(id).map(|task| &task.slot);
         !dependencies::is_awaited(view, service) || slot.is_some_and(|slot| has_failed(view, service, slot))
     };
-    let failed = progress.too_many_failures(config).filter(is_final);
-    let Some(id) = failed.or(progress.image_probe().failure()) else {
+    let Some(id) = progress.too_many_failures(config, draft.now).filter(is_final) else {
         let (_, canary) = service.unpromoted_canary()?;
         if config.failure_action == FailureAction::Continue {
             return None;
         }
         return canary.failure.clone();
     };
-    let status = &view.task(id)?.status;
-    let error = status.error.as_deref().unwrap_or(status.state.name());
+    let task = view.task(id)?;
+    if let Some(port) = listeners::closed_port(service, task) {
+        return Some(format!("because task {id} {}", listeners::describe(port)));
+    }
+    let error = task.status.error.as_deref().unwrap_or(task.status.state.name());
     Some(format!(
         "due to failure or early termination of task {id}: {error}"
     ))
@@ -237,7 +258,7 @@ fn fail(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, reason:
             )
         }
         FailureAction::Rollback => match roll_back(draft, service, format!("update rolled back {reason}")) {
-            Ok(next) => return draft.put_service(next),
+            Ok(next) => return releases::withdraw(draft, service, next),
             Err(error) => format!("update paused, since {error}, {reason}"),
         },
     };
@@ -249,25 +270,8 @@ fn roll_back(draft: &mut Draft<'_>, service: &Service, message: String) -> Resul
     let number = service
         .previous_revision
         .ok_or("there is no revision to roll back to")?;
-    let status = UpdateStatus {
-        state: UpdateState::RollingBack,
-        message,
-        revision: number,
-        since: draft.now,
-        started_at: draft.wall,
-        finished_at: None,
-        monitor_until: None,
-        canary: None,
-        moved_routes: Vec::new(),
-        rollback_origin: Some(RollbackOrigin::Updater),
-        blocked: None,
-    };
-    let mut next = rollback::restore(&mut draft.allocation(), service, status)
-        .map_err(|rejection| rejection.to_string())?;
-    // Clear the rollback target, so that another rollback cannot return to the revision that just failed.
-    next.previous_revision = None;
-    next.previous_spec = None;
-    Ok(next)
+    let status = rollback::status(number, RollbackOrigin::Updater, message, draft.now, draft.wall);
+    rollback::restore(&mut draft.allocation(), service, status).map_err(|rejection| rejection.to_string())
 }
 
 fn is_rolling_back(service: &Service) -> bool {

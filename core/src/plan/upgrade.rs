@@ -10,7 +10,7 @@ use crate::{
     request::rejection::{Rejection, RejectionCode},
     store::{
         ENTRY_VERSION, StoreView,
-        format::{PREVIOUS_RELEASE, PREVIOUS_RELEASE_NAME},
+        format::{PREVIOUS_RELEASE, PREVIOUS_RELEASE_NAME, RELEASES},
     },
 };
 use std::time::Duration;
@@ -36,6 +36,12 @@ pub fn outdated_nodes(view: &StoreView) -> impl Iterator<Item = &Node> {
         let manager = node.manager.iter().map(|manager| manager.entry_version);
         worker.chain(manager).any(|supported| supported < ENTRY_VERSION)
     })
+}
+
+/// Returns whether the cluster and the node know provisional tasks, and the ports on which tasks listen.
+pub(crate) fn supports_releases(view: &StoreView, node: &Node) -> bool {
+    let described = node.description.as_ref();
+    view.version() >= RELEASES && described.is_some_and(|described| described.model_version >= RELEASES)
 }
 
 /// Returns when a pending upgrade is finalised without a request, or `None` while a node runs an older release or

@@ -10,11 +10,11 @@ pub use automation::automation;
 use crate::{
     model::{
         DesiredState, Mode, NodeId, NodeState, PortMode, RestartCondition, RevisionKey, Service, Slot, Task,
-        TaskId, TaskState, Timestamp, UpdateState, WaitCode, WaitOwner,
+        TaskId, TaskReason, TaskState, Timestamp, UpdateState, WaitCode, WaitOwner,
     },
     plan::{
         allocator::AddressAllocator,
-        canary, dependencies,
+        canary, dependencies, listeners, one_offs,
         orchestrator::{
             drain,
             job::{in_current_run, is_between_runs},
@@ -190,6 +190,9 @@ fn update_reason(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Wai
         .awaits_dependencies
         .then(|| dependencies::describe_unmet(view, service))
         .flatten();
+    let awaited = one_offs::awaited_run(view, service)
+        .map(one_offs::describe_wait)
+        .or(awaited);
     vec![WaitReason {
         task: None,
         slot: None,
@@ -298,9 +301,20 @@ fn slot_reason(
     }
     let Some(wait) = &task.wait else {
         let running = task.status.state == TaskState::Running;
-        return (!running).then(|| {
-            let before = tasks.iter().filter(|old| old.revision == task.revision);
-            with_failure(in_progress_reason(task, now), before, task)
+        if !running {
+            return Some(with_failure(in_progress_reason(task, now), tasks, task));
+        }
+        let (code, detail) = match listeners::closed_port(service, task) {
+            _ if task.status.reason == Some(TaskReason::Paused) => {
+                ("paused", "its processes are frozen".to_owned())
+            }
+            Some(port) => ("not-listening", format!("it {}", listeners::describe(port))),
+            None => return None,
+        };
+        return Some(WaitReason {
+            code,
+            detail,
+            ..in_progress_reason(task, now)
         });
     };
     let mut detail = if is_scheduler_wait(wait.code) && task.status.state < TaskState::Assigned {
@@ -339,7 +353,7 @@ fn slot_reason(
         age: now.since(wait.since),
         detail,
     };
-    Some(with_failure(reason, tasks.iter(), task))
+    Some(with_failure(reason, tasks, task))
 }
 
 /// Names the older task of the slot that this one is waiting for.
@@ -359,13 +373,10 @@ fn describe_predecessor(view: &StoreView, task: &Task) -> Option<String> {
     })
 }
 
-/// Appends the most recent error among the earlier tasks, unless another task has run since.
-fn with_failure<'t>(
-    mut reason: WaitReason,
-    tasks: impl DoubleEndedIterator<Item = &'t Arc<Task>>,
-    task: &Task,
-) -> WaitReason {
-    let mut before = tasks.rev().skip_while(|old| old.id != task.id).skip(1);
+/// Appends the most recent error among the earlier tasks of the same revision, unless another task has run since.
+fn with_failure(mut reason: WaitReason, tasks: &[Arc<Task>], task: &Task) -> WaitReason {
+    let before = tasks.iter().rev().skip_while(|old| old.id != task.id).skip(1);
+    let mut before = before.take_while(|old| old.revision == task.revision);
     let last = before.find(|old| old.status.error.is_some() || old.status.has_run());
     if let Some(error) = last.and_then(|old| old.status.error.as_deref()) {
         let separator = if reason.detail.is_empty() { "" } else { "; " };

@@ -14,6 +14,7 @@ mod sharing;
 
 pub(super) use credentials::is_expiring;
 pub(super) use data::BackupFault;
+pub(super) use nodes::silent_nodes;
 pub use quotas::of_quota;
 pub use redaction::redact;
 pub use services::of_service;

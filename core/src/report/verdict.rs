@@ -1,6 +1,17 @@
-//! Sums up the state of a service, stack, node, task, backup or certificate in a word, for the dashboard.
+//! Judges changes ([`judge`]), and sums up the state of a service, stack, node, task, backup or certificate in a word.
 //!
-//! A service that has a [problem](super::problems) is never shown as healthy.
+//! A service is shown as healthy only if it has no [problem](super::problems), and a wait for it would succeed.
+
+mod change;
+mod failures;
+mod goals;
+mod progress;
+pub(super) mod replica;
+mod survey;
+
+pub use change::{AwaitedChange, ChangeState, ChangeVerdict, Culprit, Failure, Goal, Target, judge};
+pub use progress::{Phase, ServiceProgress, WaitGroup, explain_wait};
+pub use survey::Surroundings;
 
 use super::{
     explain,
@@ -12,7 +23,6 @@ use crate::{
         TaskState, Timestamp, UpdateState, WaitOwner, WallTime,
     },
     plan::{canary, orchestrator::tasks::is_live},
-    store::StoreView,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,8 +58,10 @@ impl Tone {
 
 const DOWN: &str = "Down";
 const DEGRADED: &str = "Degraded";
+const ROUTE_FAILING: &str = "Route failing";
 
-pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Verdict {
+pub fn of_service(around: &Surroundings<'_>, service: &Service) -> Verdict {
+    let Surroundings { view, now, .. } = *around;
     let (running, wanted) = explain::counts(view, service);
     let completed = explain::completed(view, service);
     let desired = if service.spec.mode.is_job() || service.spec.own.is_some() {
@@ -65,11 +77,16 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Verdic
         Some("replicas-missing") if running == 0 => (Tone::Bad, DOWN),
         Some("replicas-missing") => (Tone::Warn, DEGRADED),
         Some("unhealthy") => (Tone::Bad, "Unhealthy"),
+        Some("paused") => (Tone::Bad, "Paused"),
+        Some("route-failing") => (Tone::Bad, ROUTE_FAILING),
         Some("update-paused") => (Tone::Bad, "Update paused"),
         Some("job-failed") => (Tone::Bad, "Run failed"),
         Some("job-hung") => (Tone::Bad, "Run hung"),
         Some(_) => (Tone::Warn, "Needs attention"),
         None if service.removal.is_some() => (Tone::Idle, "Removing"),
+        None if running > 0 && around.route_problem(service).is_some() => (Tone::Bad, ROUTE_FAILING),
+        None if running > 0 && around.taken_port(service).is_some() => (Tone::Bad, "Port taken"),
+        None if service.is_stopped() => (Tone::Idle, "Stopped"),
         None if desired == 0 && service.automation.job.suspended => (Tone::Idle, "Suspended"),
         None if service.automation.job.on_demand => (Tone::Idle, "On demand"),
         None if desired == 0 && service.is_scheduled() => (Tone::Idle, "Scheduled"),
@@ -82,6 +99,7 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Verdic
         None if update == Some(UpdateState::Updating) => (Tone::Busy, "Updating"),
         None if running < desired => (Tone::Busy, "Starting"),
         None if service.spec.mode.is_job() => (Tone::Good, "Running"),
+        None if service.spec.own.is_none() && !is_ready(around, service) => (Tone::Busy, "Waiting"),
         None => (Tone::Good, "Healthy"),
     };
     Verdict {
@@ -90,6 +108,21 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Verdic
         running,
         desired,
     }
+}
+
+/// Returns whether a command that waited for the service would succeed, once the monitor period is over.
+fn is_ready(around: &Surroundings<'_>, service: &Service) -> bool {
+    let target = Target {
+        revision: Some(service.revision),
+        ..Target::of(service, Goal::Ready)
+    };
+    let examination = goals::examine(
+        around,
+        &survey::Survey::of(around, service),
+        &target,
+        Timestamp::ZERO,
+    );
+    examination.state == ChangeState::Done || examination.due.is_some()
 }
 
 /// Adds up the counts of a stack's services, and takes the most urgent of their states.
@@ -136,6 +169,7 @@ pub fn of_task(task: &Task) -> Verdict {
         TaskState::Running if !is_live(task) => (Tone::Idle, "Stopping"),
         _ if !is_live(task) || state.is_terminal() || task.is_dormant() => (Tone::Idle, state_label(state)),
         _ if task.status.reason == Some(TaskReason::CheckFailing) => (Tone::Bad, "Unhealthy"),
+        TaskState::Running if task.status.reason == Some(TaskReason::Paused) => (Tone::Warn, "Paused"),
         _ if needs_user => (Tone::Warn, state_label(state)),
         TaskState::Running => (Tone::Good, state_label(state)),
         _ if task.restarts.streak > 0 => (Tone::Warn, "Restarting"),

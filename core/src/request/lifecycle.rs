@@ -9,7 +9,7 @@ use super::{
     container::check_stop,
     ordered::{self, Step},
     rejection::{Rejection, RejectionCode},
-    service::reject_container,
+    service::{check_not_withdrawn, reject_container},
     transaction::{PlanResult, Transaction},
 };
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     },
     plan::{
         orchestrator::{
-            slot::{SlotState, slot_state},
+            slot::{SlotState, has_failed, slot_state},
             tasks::slot_tasks,
         },
         waiting,
@@ -63,6 +63,9 @@ pub(super) fn change(
             continue;
         };
         reject_container(&service, change.name())?;
+        if !matches!(change, ServiceChange::Stop(_) | ServiceChange::StopInOrder(_)) {
+            check_not_withdrawn(&tx.view, &service)?;
+        }
         match change {
             ServiceChange::Start => drop(start(tx, &service)),
             ServiceChange::Stop(options) => stop(tx, &service, options)?,
@@ -90,8 +93,10 @@ pub(super) fn change(
 /// Starts the service's replicas that were stopped or have ended. Returns whether it has any.
 pub(super) fn start(tx: &mut Transaction<'_>, service: &Service) -> bool {
     let mut ended = slots(&tx.view, service);
-    ended
-        .retain(|slot| !service.runs_on_request() && slot_state(&tx.view, service, slot) == SlotState::Ended);
+    let has_ended = |slot: &Slot| {
+        slot_state(&tx.view, service, slot) == SlotState::Ended || has_failed(&tx.view, service, slot)
+    };
+    ended.retain(|slot| !service.runs_on_request() && has_ended(slot));
     if ended.is_empty() && !service.is_stopped() {
         return false;
     }

@@ -1,4 +1,4 @@
-//! Stops or restarts several services in the order of their dependencies.
+//! Stops, restarts or rolls back several services in the order of their dependencies.
 //!
 //! The request changes the services that wait for no other, and stores a [`PendingChange`] in the rest. The leader continues
 //! from those, so the work needs no client and survives an election.
@@ -6,6 +6,7 @@
 use super::{
     Request, Response, ServiceChange, lifecycle,
     rejection::{Rejection, RejectionCode},
+    rollback,
     service::{self, ServiceUpdate},
     transaction::{PlanResult, Transaction},
 };
@@ -66,6 +67,15 @@ pub(super) fn restart_action(
         .any(|task| is_live(task) && !task.status.state.is_terminal());
     if !is_rolling || service.spec.mode.is_job() || !is_running {
         return Ok(PendingAction::Restart);
+    }
+    if service.unpromoted_canary().is_some() {
+        let message = format!(
+            "service {:?} has canaries, and a restart would reach only those",
+            service.spec.name
+        );
+        return Err(
+            Rejection::new(RejectionCode::Conflict, message).with_hint("promote the update, or roll it back")
+        );
     }
     if options.grace.is_some() {
         let message = "--timeout cannot apply to the rolling restart on a server; set stop_grace_period";
@@ -142,9 +152,17 @@ pub(super) fn advance(tx: &mut Transaction<'_>) -> Response {
 
 /// Drops the pending changes of the services that a later request is about, which must not be stopped or restarted afterwards.
 pub(super) fn supersede(tx: &mut Transaction<'_>, request: &Request, response: &Response) {
+    // Scaling leaves the service on the release that it has to leave.
+    let is_superseded = |id: &&ServiceId| {
+        !tx.view
+            .service(id)
+            .is_some_and(|service| service.awaits_rollback())
+    };
     let ids = match response {
         Response::Service { id } => vec![id.clone()],
-        Response::Scaled { ids } if !is_ordered(request) => ids.clone(),
+        Response::Scaled { ids } if !is_ordered(request) => {
+            ids.iter().filter(is_superseded).cloned().collect()
+        }
         Response::Stack { changes, .. } if !matches!(request.intent(), Intent::Remove) => {
             Vec::from_iter(changes.iter().filter_map(|change| change.service_id.clone()))
         }
@@ -184,6 +202,7 @@ fn perform(
     match action {
         PendingAction::Stop => lifecycle::stop(tx, service, stop),
         PendingAction::Restart => lifecycle::restart(tx, service, stop),
+        PendingAction::RollBack => rollback::with_release(tx, service),
         PendingAction::Roll => {
             let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id));
             let update = ServiceUpdate {
@@ -268,6 +287,10 @@ fn turn(view: &StoreView, change: &PendingChange) -> Turn {
 
 /// Returns how far a service has got with the change that others wait for.
 fn progress(view: &StoreView, service: &Service, change: &PendingChange) -> Turn {
+    if change.action == PendingAction::RollBack {
+        let is_returning = service.awaits_rollback() || slot::is_updating(service);
+        return if is_returning { Turn::Waiting } else { Turn::Due };
+    }
     let tasks = || view.tasks_of_service(&service.id);
     if service.pending.is_some() || tasks().any(|task| !task.is_wanted() && !is_stopped(view, task)) {
         return Turn::Waiting;

@@ -11,12 +11,14 @@ use super::{
 use crate::{
     model::{
         Labels, Meta, Payload, PayloadContent, PayloadId, PayloadKey, PayloadKind, PayloadSpec,
-        PayloadVersion, Service, ServiceSpec, StackId, StackPayload, StackSpec, Version, templates,
+        PayloadVersion, Revision, Service, ServiceSpec, StackId, StackPayload, StackSpec, Version, templates,
     },
+    plan::one_offs,
     request::{
         rejection::{Rejection, RejectionCode},
         validate,
     },
+    review::FindingCode,
     routing::routes,
     store::{ObjectKey, StoreView, registry::login_registry, resolve},
 };
@@ -82,15 +84,28 @@ pub(super) fn replace(
     if let Some(content) = update.content {
         check_template(&spec, content)?;
     }
-    apply_update(tx, payload, &spec, update.content);
+    let is_renewed = apply_update(tx, payload, &spec, update.content);
     let key = newest(tx.view.payload(&payload.id).map_or(payload, AsRef::as_ref));
+    if is_renewed
+        && spec.kind == PayloadKind::Secret
+        && let Some(version) = tx.view.payload_version(&key)
+    {
+        tx.put(PayloadVersion {
+            is_rotation: true,
+            ..PayloadVersion::clone(version)
+        });
+    }
     // Update every service that is not on the newest version. Resending unchanged content thus also updates
     // services that were rolled back to an older version.
     let is_behind = |service: &&Arc<Service>| update.content.is_some() && !service.payloads.contains(&key);
     let mut services = Vec::new();
     for service in users(&tx.view, payload).iter().filter(is_behind) {
-        update_service(tx, service, &key)?;
-        services.push(service.spec.name.clone());
+        if one_offs::is_one_off(&tx.view, service) {
+            update_next_run(tx, service, &key);
+        } else {
+            update_service(tx, service, &key)?;
+            services.push(service.spec.name.clone());
+        }
     }
     let id = payload.id.clone();
     Ok(Response::Payload { id, services })
@@ -212,6 +227,31 @@ pub(super) fn in_use(view: &StoreView) -> BTreeSet<PayloadId> {
     keys.map(|key| key.payload.clone()).chain(of_routes).collect()
 }
 
+/// Gives the next run of a one-off service this version of one payload. A new revision would start that run.
+fn update_next_run(tx: &mut Transaction<'_>, service: &Service, key: &PayloadKey) {
+    let Some(revision) = tx.view.revision(&service.revision_key()).cloned() else {
+        return;
+    };
+    let updated = |old: &PayloadKey| if old.payload == key.payload { key } else { old }.clone();
+    let payloads = Vec::from_iter(service.payloads.iter().map(updated));
+    tx.put(Revision {
+        payloads: payloads.clone(),
+        ..Revision::clone(&revision)
+    });
+    tx.put(Service {
+        payloads,
+        ..service.clone()
+    });
+    for old in service.payloads.iter().filter(|old| old.payload == key.payload) {
+        if !tx.view.is_payload_referenced(old) {
+            tx.delete(ObjectKey::PayloadVersion(old.clone()));
+        }
+    }
+    let name = &service.spec.name;
+    let message = format!("{name} does not run again now; it gets the new content at its next run");
+    tx.findings.push(FindingCode::JobNotRepeated.about(name, message));
+}
+
 /// Updates a service to this version of one payload. Its other payloads keep their versions.
 fn update_service(tx: &mut Transaction<'_>, service: &Service, key: &PayloadKey) -> PlanResult<()> {
     let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id)).cloned();
@@ -314,5 +354,6 @@ fn new_version(payload: &Payload, content: &PayloadContent) -> PayloadVersion {
         content: content.clone(),
         template: payload.spec.template,
         kept: None,
+        is_rotation: false,
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn restore(tx: &mut Transaction<'_>, reference: &str, version: Versio
         Some((previous, tx.base().revision(&key)?))
     });
     let Some((previous, revision)) = previous else {
-        return service::roll_back(tx, reference, version, None);
+        return super::rollback::by_user(tx, reference, version, None);
     };
     check_version(tx, current.clone(), "service", &current.spec.name, version)?;
     let spec = previous.to_spec(&revision.task, &current.spec);

@@ -127,13 +127,13 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &RoutingChange) -> PlanRe
 }
 
 /// Completes the status of an update to a new revision: the routes that it moves, and its canaries.
-pub(super) fn begin_update(tx: &Transaction<'_>, old: &Service, mut next: Service) -> PlanResult<Service> {
+pub(super) fn begin_update(old: &Service, mut next: Service, needs_test: bool) -> PlanResult<Service> {
     let Some((update, previous)) = next.update.as_mut().zip(next.previous_revision) else {
         return Ok(next);
     };
     update.moved_routes =
         routes::retarget(&mut routes::at_revision(old, previous), &next.spec.routing.routes);
-    if tx.skips_canaries || next.spec.routing.canary.is_none() || next.spec.mode.replicas() == Some(0) {
+    if !needs_test || next.spec.routing.canary.is_none() || next.spec.mode.replicas() == Some(0) {
         return Ok(next);
     }
     if let Some(route) = update.moved_routes.first() {

@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{
     model::{
-        CanaryStatus, Meta, Mode, Outcome, PayloadKey, Revision, RevisionKey, RollbackOrigin, STACK_LABEL,
-        Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateState, UpdateStatus, Version,
+        CanaryStatus, Meta, Mode, Outcome, PayloadKey, ReleaseStatus, Revision, RevisionKey, RollbackOrigin,
+        STACK_LABEL, Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateState, UpdateStatus, Version,
     },
-    plan::rollback,
+    plan::{equivalence, one_offs, releases, rollback},
     request::{
         rejection::{Rejection, RejectionCode},
         validate,
@@ -110,51 +110,6 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> PlanResult<Re
         reject_container(service, "rm")?;
     }
     delete(tx, service);
-    Ok(Response::Service {
-        id: service.id.clone(),
-    })
-}
-
-/// Starts a rolling update to an earlier revision.
-pub(super) fn roll_back(
-    tx: &mut Transaction<'_>,
-    reference: &str,
-    version: Version,
-    to: Option<u64>,
-) -> PlanResult<Response> {
-    let service = resolve::service(tx.base(), reference)?;
-    reject_container(service, "update")?;
-    let name = &service.spec.name;
-    check_version(tx, service.clone(), "service", name, version)?;
-    if service.spec.mode.is_job() {
-        let message = format!("service {name:?} is a job, which cannot be rolled back");
-        return Err(Rejection::new(RejectionCode::Invalid, message).with_hint(format!(
-            "`shoal service update` changes it, and `shoal job run {name}` runs it as it is"
-        )));
-    }
-    let Some(number) = to.or(service.previous_revision) else {
-        let message = format!("service {name:?} has no revision before its last update");
-        return Err(
-            Rejection::new(RejectionCode::NotFound, message).with_hint(format!(
-                "`shoal service history {name}` lists its revisions, and --to selects one; the replica \
-             count is not part of a revision: set it with `shoal service scale`"
-            )),
-        );
-    };
-    if number == service.revision {
-        let message = format!("service {name:?} is at revision {number} already");
-        return Err(Rejection::new(RejectionCode::Invalid, message).with_field("to"));
-    }
-    let status = rolling_back_status(number, tx);
-    let mut next = rollback::restore(
-        &mut endpoint::AllocationContext::from_transaction(tx),
-        service,
-        status,
-    )?;
-    next.previous_revision = Some(service.revision);
-    previous_spec::record(service, &mut next);
-    tx.findings.extend(specs::findings(&next.spec));
-    tx.put(next);
     Ok(Response::Service {
         id: service.id.clone(),
     })
@@ -265,6 +220,7 @@ pub(super) fn insert_with(
         previous_spec: None,
         automation,
         pending: None,
+        release: ReleaseStatus::default(),
     };
     let id = service.id.clone();
     tx.put(revision(&service));
@@ -320,27 +276,8 @@ pub(super) fn apply_update_with(
         && next.endpoint.ports == service.endpoint.ports
         && next.payloads == service.payloads;
     next.spec = spec;
-    let twin = (!same && !is_job).then(|| rollback::running_twin(&tx.view, &revision(&next)));
-    if let Some(number) = twin.flatten() {
-        // The tasks that an abandoned update has not reached stay.
-        next.revision = number;
-        next.update = Some(updating_status(number, tx));
-        next.awaits_dependencies = !next.spec.depends_on.is_empty();
-        next.previous_revision = Some(rollback::last_good(tx.base(), service)).filter(|it| *it != number);
-    } else if !same {
-        // Continue after the highest stored revision, so that no number is reused.
-        let last = tx
-            .view
-            .revisions_of_service(&service.id)
-            .map(|r| r.key.number)
-            .max();
-        next.revision = last.unwrap_or(0).max(service.revision) + 1;
-        next.update = (!is_job).then(|| updating_status(next.revision, tx));
-        next.awaits_dependencies = !next.spec.depends_on.is_empty();
-        next.previous_revision = (!is_job).then(|| rollback::last_good(tx.base(), service));
-        automation::wake_for_update(&mut next, tx.wall);
-        next = routing::begin_update(tx, service, next)?;
-        tx.put(revision(&next));
+    if !same {
+        next = with_revision(tx, service, next)?;
     } else if let Some(update) = resumed_status(service, tx) {
         // As in Swarm, repeating an update resumes it if it is paused.
         next.update = Some(update);
@@ -358,6 +295,57 @@ pub(super) fn apply_update_with(
         tx.put(next);
     }
     Ok(differs)
+}
+
+/// Gives `next` a revision for its spec, and begins the update from the revision of `old`.
+fn with_revision(tx: &mut Transaction<'_>, old: &Service, mut next: Service) -> PlanResult<Service> {
+    let is_job = next.spec.mode.is_job();
+    let wanted = revision(&next);
+    next.release = releases::after_update(&tx.view, old, &next, &wanted);
+    check_not_withdrawn(&tx.view, &next)?;
+    next.awaits_dependencies = !next.spec.depends_on.is_empty();
+    let good = rollback::last_good(tx.base(), old);
+    if !is_job && let Some(number) = rollback::running_twin(&tx.view, &wanted) {
+        // The tasks that an abandoned update has not reached stay.
+        next.revision = number;
+        next.update = Some(updating_status(number, tx));
+        next.previous_revision = (good != number).then_some(good);
+        return Ok(next);
+    }
+    next.revision = next_number(&tx.view, old);
+    next.update = (!is_job).then(|| updating_status(next.revision, tx));
+    next.previous_revision = (!is_job).then_some(good);
+    automation::wake_for_update(&mut next, tx.wall);
+    let proven = tx.view.revision(&RevisionKey {
+        service: old.id.clone(),
+        number: good,
+    });
+    // A canary tests a new container, which a restart does not have.
+    let is_new = proven.is_none_or(|proven| !equivalence::has_same_container(proven, &wanted));
+    let next = routing::begin_update(old, next, is_new && !tx.skips_canaries)?;
+    tx.put(revision(&next));
+    Ok(next)
+}
+
+/// Returns the number of the service's next revision. It follows the highest stored one, so that no number is reused.
+pub(super) fn next_number(view: &StoreView, service: &Service) -> u64 {
+    let stored = view.revisions_of_service(&service.id);
+    stored
+        .map(|revision| revision.key.number)
+        .fold(service.revision, u64::max)
+        + 1
+}
+
+/// Refuses to run a one-off service whose release was rolled back.
+pub(super) fn check_not_withdrawn(view: &StoreView, service: &Service) -> PlanResult<()> {
+    if !service.release.is_withdrawn || !one_offs::is_one_off(view, service) {
+        return Ok(());
+    }
+    let name = &service.spec.name;
+    let message =
+        format!("service {name:?} belongs to a release that was rolled back, so it must not run again");
+    Err(Rejection::new(RejectionCode::Conflict, message)
+        .with_hint("deploy the compose file of the release that should run"))
 }
 
 /// Deletes a service and quarantines its addresses.
@@ -458,7 +446,7 @@ fn check_immutable(service: &Service, spec: &ServiceSpec) -> Result<(), Rejectio
 }
 
 /// Returns the revision for the service's current spec.
-fn revision(service: &Service) -> Revision {
+pub(super) fn revision(service: &Service) -> Revision {
     Revision {
         key: RevisionKey {
             service: service.id.clone(),
@@ -517,10 +505,6 @@ fn updating_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
 }
 
 pub(super) fn rolling_back_status(revision: u64, tx: &Transaction<'_>) -> UpdateStatus {
-    UpdateStatus {
-        state: UpdateState::RollingBack,
-        message: "requested by a user".to_owned(),
-        rollback_origin: Some(RollbackOrigin::User),
-        ..updating_status(revision, tx)
-    }
+    let message = "requested by a user".to_owned();
+    rollback::status(revision, RollbackOrigin::User, message, tx.now, tx.wall)
 }

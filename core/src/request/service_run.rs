@@ -58,6 +58,9 @@ pub(super) fn start(
         RunSource::Deployed(reference) => {
             let origin = resolve::service(view, reference)?;
             service::reject_container(origin, "exec")?;
+            if options.args.is_empty() && options.entrypoint.is_none() {
+                service::check_not_withdrawn(view, origin)?;
+            }
             let mut spec = job_spec(view, &origin.spec, options)?;
             let slot = slot(view, origin, options)?;
             use_data_of(view, &mut spec, origin, &slot);

@@ -10,12 +10,14 @@ mod one_offs;
 mod options;
 mod origin;
 mod payloads;
+mod release;
 mod removal;
 mod report;
 
 pub(super) use inactive::add_private_objects;
 pub use options::DeployOptions;
 pub use origin::{ProjectClaim, review_claim};
+pub use release::ServiceSource;
 pub use removal::DownOptions;
 pub(super) use removal::{remove, take_down};
 pub(super) use report::complete_report;
@@ -32,7 +34,7 @@ use crate::{
         Labels, Meta, Network, Payload, STACK_LABEL, Service, ServiceId, ServiceSpec, Stack, StackId,
         StackNetwork, StackPayload, StackSpec, StopOptions, TaskSpec,
     },
-    plan::{dependencies::completion, rollback},
+    plan::{dependencies::completion, equivalence},
     report::differences,
     request::{
         rejection::{Rejection, RejectionCode},
@@ -76,7 +78,14 @@ pub(super) fn roll_back(
     let has_run = !stack_history::find(stack, to)?.failed;
     let skipped = one_offs::skip_in_rollback(tx.base(), &mut spec, has_run);
     tx.skips_canaries = true;
-    apply(tx, spec, &DeployOptions::pruning(prune), &skipped)
+    release::keep_rotations(tx.base(), stack, stack_history::find(stack, to)?, &mut spec);
+    let options = DeployOptions {
+        is_rollback: true,
+        ..DeployOptions::pruning(prune)
+    };
+    let response = apply(tx, spec, &options, &skipped)?;
+    release::check_effect(&response, stack, prune)?;
+    Ok(response)
 }
 
 /// Deploys a valid spec whose object names already have the stack's prefix.
@@ -115,6 +124,7 @@ fn apply(
     deploy.generate_secrets(tx)?;
     deploy.payloads(tx)?;
     deploy.services(tx)?;
+    deploy.record_release(tx, old.as_ref().map_or(0, |stack| stack.revision) + 1);
     deploy.prune_networks(tx, options.prune);
     deploy.prune_payloads(tx, options.prune);
     let Deploy {
@@ -364,26 +374,29 @@ impl Deploy<'_> {
         };
         details.extend(force.then(|| reason.to_owned()));
         let update = service::ServiceUpdate { spec, force };
-        let action = if service::apply_update(tx, current, &update, Some(self.spec)).map_err(at)? {
-            let found = differences::between_specs(&lifecycle::spec_when_started(current), spec);
-            let same_uses = current.spec.task.container.payloads == spec.task.container.payloads;
-            if same_uses
-                && tx
-                    .view
-                    .service(&current.id)
-                    .is_some_and(|now| now.payloads != current.payloads)
-            {
-                details.push(differences::CONTENT.to_owned());
-            } else if spec.task.force_update > current.spec.task.force_update {
-                details.push("its tasks are replaced on request".to_owned());
-            } else if found.is_empty() && !force && !current.is_stopped() {
-                details.push(differences::OTHER.to_owned());
-            }
-            details.extend(found);
-            StackAction::Update
-        } else {
-            StackAction::Keep
-        };
+        let current = &release::reinstate(tx, current);
+        let payloads = self.kept_payloads(tx, current, spec).map_err(at)?;
+        let action =
+            if service::apply_update_with(tx, current, &update, (Some(self.spec), payloads)).map_err(at)? {
+                let found = differences::between_specs(&lifecycle::spec_when_started(current), spec);
+                let same_uses = current.spec.task.container.payloads == spec.task.container.payloads;
+                if same_uses
+                    && tx
+                        .view
+                        .service(&current.id)
+                        .is_some_and(|now| now.payloads != current.payloads)
+                {
+                    details.push(differences::CONTENT.to_owned());
+                } else if spec.task.force_update > current.spec.task.force_update {
+                    details.push("its tasks are replaced on request".to_owned());
+                } else if found.is_empty() && !force && !current.is_stopped() {
+                    details.push(differences::OTHER.to_owned());
+                }
+                details.extend(found);
+                StackAction::Update
+            } else {
+                StackAction::Keep
+            };
         if action == StackAction::Update
             && tx
                 .view
@@ -437,11 +450,8 @@ impl Deploy<'_> {
                     spec: &service.spec,
                     force: true,
                 };
-                // A restart of the proven revision has nothing that a canary could test.
-                let skipped = tx.skips_canaries;
-                tx.skips_canaries |= rollback::last_good(tx.base(), &service) == service.revision;
-                service::apply_update(tx, &service, &update, Some(self.spec))?;
-                tx.skips_canaries = skipped;
+                let payloads = Some(service.payloads.clone());
+                service::apply_update_with(tx, &service, &update, (Some(self.spec), payloads))?;
                 replaced.push_back(name);
             }
         }
@@ -496,13 +506,14 @@ impl Deploy<'_> {
     }
 }
 
-/// Returns whether the transaction has created the service or given it a new revision.
+/// Returns whether the transaction has created the service, or given it a revision that needs new tasks.
 fn is_replaced(tx: &Transaction<'_>, name: &str) -> bool {
-    let revision = |view: &StoreView| {
-        view.service_by_name(name)
-            .map(|found| (found.id.clone(), found.revision))
-    };
-    revision(tx.base()) != revision(&tx.view)
+    match [tx.base(), &tx.view].map(|view| view.service_by_name(name)) {
+        [Some(old), Some(new)] if old.id == new.id => {
+            old.revision != new.revision && equivalence::replaces_tasks(&tx.view, new)
+        }
+        [old, new] => old.is_some() || new.is_some(),
+    }
 }
 
 /// Prefixes the rejection's field with its path in the compose file.

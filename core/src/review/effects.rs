@@ -9,6 +9,7 @@ use crate::{
     },
     plan::{
         dependencies::completion::has_completed,
+        equivalence,
         orchestrator::{sharing, tasks::is_live},
     },
     report::differences::{self, settings::changed_keys},
@@ -244,7 +245,8 @@ impl Effects {
         details.extend(
             contents.map(|payload| format!("content of {} {}", payload.spec.kind.name(), payload.spec.name)),
         );
-        details.extend(activities(old, new).map(str::to_owned));
+        let is_replaced = old.revision != new.revision && equivalence::replaces_tasks(change.after, new);
+        details.extend(activities(old, new, is_replaced).map(str::to_owned));
         let restarts = new
             .pending
             .as_ref()
@@ -257,7 +259,7 @@ impl Effects {
             details.push(differences::OTHER.to_owned());
         }
         self.update(kind_of(new), &new.spec.name, details);
-        if old.revision != new.revision {
+        if is_replaced {
             let siblings = new
                 .stack
                 .iter()
@@ -410,14 +412,13 @@ fn kind_of(service: &Service) -> &'static str {
 }
 
 /// Describes what happens to the service's tasks and to its schedule.
-fn activities(old: &Service, new: &Service) -> impl Iterator<Item = &'static str> {
+fn activities(old: &Service, new: &Service, is_replaced: bool) -> impl Iterator<Item = &'static str> {
     let [was, is] = [old, new].map(|service| &service.automation.job);
     let added = new
         .pending
         .as_ref()
         .filter(|change| old.pending.as_ref() != Some(change));
     let pending = added.map(|change| change.action);
-    let is_replaced = old.revision != new.revision;
     let is_job = new.spec.mode.is_job();
     [
         (

@@ -44,7 +44,7 @@ pub enum FindingCode {
     /// The shell replaces a value in the file of a target's variables.
     VariableOverridden,
     /// A job runs again, although the request is about something else.
-    JobRepeated,
+    JobNotRepeated,
     /// The replicas of a service must leave their node, and no other can take them.
     ServiceStops,
     /// A deploy leaves a service on its earlier release.
@@ -147,7 +147,7 @@ impl FindingCode {
             Self::UnscheduledRun => ("unscheduled-run", Level::Loss),
             Self::OtherProject => ("other-project", Level::Loss),
             Self::VariableOverridden => ("variable-overridden", Level::Loss),
-            Self::JobRepeated => ("job-repeated", Level::Warning),
+            Self::JobNotRepeated => ("job-not-repeated", Level::Note),
             Self::ServiceStops => ("service-stops", Level::Warning),
             Self::ServiceLeftOut => ("service-left-out", Level::Warning),
             Self::SettingForgotten => ("setting-forgotten", Level::Warning),

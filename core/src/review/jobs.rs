@@ -1,6 +1,6 @@
 //! Finds the jobs that a request runs although their user has not asked for that.
 
-use super::{Finding, FindingCode, Intent, Transition};
+use super::{Finding, FindingCode, Transition};
 use crate::{model::Service, plan::dependencies};
 
 pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
@@ -8,20 +8,16 @@ pub(super) fn findings(change: &Transition<'_>) -> Vec<Finding> {
         let old = change.before.service(&job.id)?;
         let name = &job.spec.name;
         let is_forced = old.spec.task.force_update != job.spec.task.force_update;
-        if old.runs_on_request() && starts_run(old, job) && !is_forced {
-            let cause = if dependencies::is_awaited(change.after, job) {
-                "other services wait for it to complete"
-            } else {
-                "the cluster's upgrade is not finalised; to turn it off, suspend or remove it instead"
-            };
-            let message = format!("without its schedule, the job {name} runs at once, because {cause}");
-            return Some(FindingCode::UnscheduledRun.about(name, message));
+        if !old.runs_on_request() || !starts_run(old, job) || is_forced {
+            return None;
         }
-        let is_migration =
-            old.revision != job.revision && dependencies::completion::has_completed(change.before, old);
-        (change.intent == Intent::Indirect && (starts_run(old, job) || is_migration)).then(|| {
-            FindingCode::JobRepeated.about(name, format!("{name} uses the new content, so it runs again"))
-        })
+        let cause = if dependencies::is_awaited(change.after, job) {
+            "other services wait for it to complete"
+        } else {
+            "the cluster's upgrade is not finalised; to turn it off, suspend or remove it instead"
+        };
+        let message = format!("without its schedule, the job {name} runs at once, because {cause}");
+        Some(FindingCode::UnscheduledRun.about(name, message))
     };
     change.written().filter_map(describe).collect()
 }

@@ -244,6 +244,10 @@ pub(crate) fn at_revision(service: &Service, number: u64) -> Vec<HttpRoute> {
     {
         retarget(&mut routes, &update.moved_routes);
     }
+    let previous = service.release.previous.iter();
+    for previous in previous.filter(|previous| previous.revision == number) {
+        retarget(&mut routes, &previous.moved_routes);
+    }
     routes
 }
 

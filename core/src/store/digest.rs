@@ -13,7 +13,7 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 /// Increment whenever an object's fields change. Digests of different versions are not compared.
-pub const DIGEST_VERSION: u32 = 30;
+pub const DIGEST_VERSION: u32 = 31;
 
 /// The sum of all hashes in the store, modulo 2^64 in each of four lanes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

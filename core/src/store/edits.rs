@@ -85,6 +85,7 @@ fn is_service_status_change(old: &Service, new: &Service) -> bool {
         volume_nodes: _,
         automation: _,
         pending: _,
+        release: _,
     } = new;
     old.revision == *revision
         && old.spec == *spec

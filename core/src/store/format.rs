@@ -10,7 +10,7 @@ mod settings;
 
 use super::{Change, ENTRY_VERSION, Object, StoreView};
 use crate::{
-    model::{ServiceSpec, TaskSpec},
+    model::{ReleaseStatus, ServiceSpec, TaskSpec},
     plan::upgrade,
     request::rejection::{Rejection, RejectionCode},
 };
@@ -26,6 +26,9 @@ pub const KEPT_DATA: u32 = 20;
 
 /// The first format in which a stack's name remembers, and in which the leader stops and restarts services in order.
 pub const SAFE_CHANGES: u32 = 20;
+
+/// The first format that records releases, the ports on which tasks listen, and provisional tasks.
+pub const RELEASES: u32 = 20;
 
 /// The number of the previous release, for messages.
 pub const PREVIOUS_RELEASE_NAME: &str = "0.4";
@@ -76,12 +79,15 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
             let service = Arc::make_mut(service);
             service.update.iter_mut().for_each(reduce_part);
             service.pending = None;
+            service.release = ReleaseStatus::default();
             service.automation.job.on_demand = false;
         }
         Object::Task(task) => {
             let task = Arc::make_mut(task);
             task.wait.iter_mut().for_each(reduce_part);
             task.status.has_anonymous_volumes = false;
+            task.status.listening.clear();
+            task.is_provisional = false;
         }
         Object::Stack(stack) => {
             let stack = Arc::make_mut(stack);
@@ -91,7 +97,11 @@ pub fn reduce(mut object: Object, version: u32) -> Object {
                 spec.external_volumes.clear();
             }
         }
-        Object::PayloadVersion(version) => Arc::make_mut(version).kept = None,
+        Object::PayloadVersion(version) => {
+            let version = Arc::make_mut(version);
+            version.kept = None;
+            version.is_rotation = false;
+        }
         _ => {}
     }
     object

@@ -301,6 +301,7 @@ mod tests {
 
     fn new_service(ids: &mut IdGen, name: &str) -> Service {
         Service {
+            release: Default::default(),
             pending: None,
             id: ServiceId::mint(ids),
             meta: Meta::default(),
@@ -351,6 +352,7 @@ mod tests {
                 reason: None,
                 oom_kills: 0,
                 has_anonymous_volumes: false,
+                listening: Default::default(),
             },
             not_before: None,
             network_container: None,
@@ -360,6 +362,7 @@ mod tests {
             stop: Default::default(),
             run: 0,
             dismissed: false,
+            is_provisional: false,
         }
     }
 

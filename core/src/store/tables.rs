@@ -9,8 +9,8 @@ use super::{
     view::{StoreView, hash_of},
 };
 use crate::model::{
-    Meta, Network, Node, NodeId, Payload, PayloadId, PayloadKind, RequestId, Revision, Role, Service, Task,
-    Version, WallTime,
+    Meta, Network, Node, NodeId, Payload, PayloadId, PayloadKind, RequestId, Revision, Role, Service,
+    ServiceId, StackId, StartCondition, Task, Version, WallTime,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -392,6 +392,7 @@ impl StoreView {
                 .affinities
                 .insert((name.clone(), Some(id.clone())), service.clone());
         }
+        self.indexes.dependencies.extend(dependency_keys(&service));
         if !service.spec.routing.routes.is_empty() {
             self.indexes.routed_services.insert(id.clone(), service.clone());
         }
@@ -421,6 +422,9 @@ impl StoreView {
             self.indexes
                 .ports
                 .remove(&(port.protocol, port.published, id.clone()));
+        }
+        for key in dependency_keys(service) {
+            self.indexes.dependencies.remove(&key);
         }
         self.indexes.routed_services.remove(&service.id);
         self.indexes.autoscaled_services.remove(&service.id);
@@ -490,4 +494,16 @@ fn node_name_keys(node: &Node) -> impl Iterator<Item = (u64, NodeId)> {
 
 fn payload_name_key(payload: &Payload) -> (PayloadKind, u64, PayloadId) {
     (payload.spec.kind, hash_of(&payload.spec.name), payload.id.clone())
+}
+
+fn dependency_keys(service: &Service) -> impl Iterator<Item = (StackId, StartCondition, String, ServiceId)> {
+    let dependencies = service.spec.depends_on.iter();
+    dependencies.filter_map(|other| {
+        Some((
+            service.stack.clone()?,
+            other.condition,
+            other.service.clone(),
+            service.id.clone(),
+        ))
+    })
 }

@@ -60,6 +60,7 @@ fn port(flavour: usize) -> PublishedPort {
 
 fn service(n: usize, flavour: usize) -> Service {
     Service {
+        release: Default::default(),
         pending: None,
         id: id(n),
         meta: Meta::default(),
@@ -132,6 +133,7 @@ fn task(n: usize, flavour: usize) -> Task {
             reason: None,
             oom_kills: 0,
             has_anonymous_volumes: false,
+            listening: Default::default(),
         },
         not_before: None,
         network_container: None,
@@ -141,6 +143,7 @@ fn task(n: usize, flavour: usize) -> Task {
         stop: Default::default(),
         run: 0,
         dismissed: false,
+        is_provisional: false,
     }
 }
 

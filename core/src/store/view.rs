@@ -13,7 +13,7 @@ use super::{
 use crate::model::{
     BackupStore, Cluster, ClusterVolume, HostCertificate, Network, NetworkId, Node, NodeId, OperationId,
     Payload, PayloadId, PayloadKey, PayloadKind, PayloadVersion, Protocol, RequestId, Revision, RevisionKey,
-    Service, ServiceId, Slot, Stack, StackId, Task, TaskId, Timestamp, User, VolumeOperation,
+    Service, ServiceId, Slot, Stack, StackId, StartCondition, Task, TaskId, Timestamp, User, VolumeOperation,
 };
 use imbl::{OrdMap, OrdSet};
 use std::{
@@ -85,6 +85,8 @@ pub(super) struct Indexes {
     pub(super) autoscaled_services: OrdMap<ServiceId, Arc<Service>>,
     /// Services by the names in their affinity rules.
     pub(super) affinities: OrdMap<(String, Option<ServiceId>), Arc<Service>>,
+    /// The dependencies of each stack's services: the condition, the dependency's name, and the dependent.
+    pub(super) dependencies: OrdSet<(StackId, StartCondition, String, ServiceId)>,
     pub(super) numbers: AddressIndex,
     pub(super) stack_services: OrdMap<(StackId, ServiceId), Arc<Service>>,
     pub(super) slot_tasks: OrdMap<(ServiceId, Slot, TaskId), Arc<Task>>,
@@ -229,6 +231,22 @@ impl StoreView {
             .range((stack.clone(), ServiceId::LOWEST)..)
             .take_while(move |((of, _), _)| *of == stack)
             .map(|(_, service)| service)
+    }
+
+    /// Returns the names from `first` on that the stack's services depend on with this condition, in order and once for each
+    /// dependent.
+    pub(crate) fn dependencies_from(
+        &self,
+        stack: &StackId,
+        condition: StartCondition,
+        first: &str,
+    ) -> impl Iterator<Item = &String> + use<'_> {
+        let stack = stack.clone();
+        self.indexes
+            .dependencies
+            .range((stack.clone(), condition, first.to_owned(), ServiceId::LOWEST)..)
+            .take_while(move |(of, own, ..)| *of == stack && *own == condition)
+            .map(|(_, _, name, _)| name)
     }
 
     pub fn revision(&self, key: &RevisionKey) -> Option<&Arc<Revision>> {

@@ -35,7 +35,7 @@ pub(super) fn report_path(world: &mut World, node: &NodeId, path: &str, state: H
     world.settle();
 }
 
-fn set_availability(world: &mut World, id: &NodeId, availability: Availability) {
+pub(super) fn set_availability(world: &mut World, id: &NodeId, availability: Availability) {
     let node = world.view().node(id).unwrap();
     let request = Request::UpdateNode {
         reference: id.to_string(),

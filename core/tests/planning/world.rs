@@ -3,19 +3,19 @@
 //! Every plan is applied at once and checked against the invariants. Time advances only on request, from
 //! deadline to deadline.
 
+#[path = "world/invariants.rs"]
+mod invariants;
+
 use shoal_core::{
     model::*,
     plan::{
-        allocator::QUARANTINE_PERIOD,
         dispatcher::{Assignments, NetworkTables, Position, Sessions, TaskAssignment, TaskReport},
         planner::{Planner, PlannerInput, TurnContext},
     },
     report::problems,
     request::{self, Request, RequestContext, Response, rejection::Rejection},
     review::{Finding, Gate, Review},
-    store::{
-        ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, EventKind, Object, Store, StoreView, check, format,
-    },
+    store::{ApplyOutcome, Change, ENTRY_VERSION, Entry, Event, Object, Store, StoreView, format},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,6 +24,12 @@ use std::{
 };
 
 pub(crate) const TERM: u64 = 1;
+
+/// The ends of the names of images that no node can pull, that download until `Worker::is_downloading` ends, and whose program
+/// listens on no port.
+pub(crate) const MISSING: &str = "-missing";
+pub(crate) const SLOW: &str = "-slow";
+pub(crate) const DEAF: &str = "-deaf";
 
 pub(crate) struct World {
     pub(crate) store: Store,
@@ -70,6 +76,7 @@ pub(crate) struct Worker {
     stuck_at: Option<Position>,
     /// The volumes on the node's disk.
     pub(crate) volumes: BTreeSet<String>,
+    pub(crate) is_downloading: bool,
 }
 
 impl World {
@@ -446,10 +453,26 @@ impl World {
             .map(|(task, state)| {
                 let mut report = task_report(task, state);
                 report.status.has_anonymous_volumes = self.has_anonymous_volumes(&report.task);
+                if state == TaskState::Running {
+                    report.status.listening = self.listening(&report.task).unwrap_or_default();
+                }
                 report
             })
             .collect();
         self.send(node, reports);
+    }
+
+    fn listening(&self, task: &TaskId) -> Option<BTreeMap<u16, bool>> {
+        let view = self.view();
+        let task = view.task(task)?;
+        let revision = view.revision(&task.revision_key())?;
+        let routes = &view.service(&task.service)?.spec.routing.routes;
+        let ports = routes
+            .iter()
+            .map(|route| route.port)
+            .chain(revision.ports.iter().map(|port| port.target));
+        let is_open = !revision.task.container.image.ends_with(DEAF);
+        Some(ports.map(|port| (port, is_open)).collect())
     }
 
     fn has_anonymous_volumes(&self, task: &TaskId) -> bool {
@@ -492,153 +515,6 @@ impl World {
             .insert(task.clone(), state);
         self.report(&node, vec![(task.clone(), state)]);
     }
-
-    fn check_events(&mut self, events: &[Event]) {
-        self.check_quarantine(events);
-        for event in events {
-            let (Object::Task(new), Some(Object::Task(old))) = (&event.object, &event.old) else {
-                continue;
-            };
-            let state = |task: &Task| (task.status.attempt, task.status.state);
-            assert!(state(new) >= state(old), "a state went back: {old:?} -> {new:?}");
-            assert!(
-                new.requested_state() >= old.requested_state(),
-                "desired went back: {old:?} -> {new:?}"
-            );
-            assert!(
-                old.node.is_none() || old.node == new.node,
-                "a task changed its node"
-            );
-        }
-    }
-
-    /// Checks that no address is reused before its quarantine ends, even in another network.
-    fn check_quarantine(&mut self, events: &[Event]) {
-        let now = self.now;
-        for event in events {
-            let removed = event.kind == EventKind::Removed;
-            let (was, is) = match event.old.as_ref() {
-                old if !removed => (old.map(held).unwrap_or_default(), held(&event.object)),
-                _ => (held(&event.object), Vec::new()),
-            };
-            let known =
-                !matches!(&event.object, Object::Task(task) if task.status.state < TaskState::Assigned);
-            for allocated in was.iter().filter(|allocated| known && !is.contains(allocated)) {
-                self.released_at.insert(*allocated, now);
-            }
-            // Static addresses pass from one task to the next without a quarantine.
-            let is_static = |allocated: &&IpAddr| {
-                let services = self.store.view().services();
-                let mut reserved = services.flat_map(|service| &service.endpoint.reserved);
-                reserved.any(|own| own.addresses.iter().any(|address| address == **allocated))
-            };
-            let chosen: Vec<IpAddr> = is.iter().filter(is_static).copied().collect();
-            for allocated in is
-                .iter()
-                .filter(|allocated| !was.contains(allocated) && !chosen.contains(allocated))
-            {
-                let since = self.released_at.remove(allocated).map(|at| now.since(at));
-                assert!(
-                    since.is_none_or(|since| since >= QUARANTINE_PERIOD),
-                    "{allocated:?} was quarantined for only {since:?}"
-                );
-            }
-        }
-    }
-
-    fn check_state(&mut self) {
-        let view = self.store.snapshot();
-        assert_eq!(check::addresses(&view), Vec::<String>::new());
-        for (node, worker) in &self.workers {
-            if self.undelivered.is_empty() && self.sessions.is_open(node) {
-                assert_eq!(check::tables(&view, node, &worker.tables), Vec::<String>::new());
-            }
-        }
-        let mut live = BTreeMap::new();
-        for task in view.tasks() {
-            self.waits_seen.extend(task.wait.as_ref().map(|wait| wait.code));
-            if task.desired <= DesiredState::Running {
-                let revisions: &mut Vec<u64> =
-                    live.entry((task.service.clone(), task.slot.clone())).or_default();
-                // A slot may have two live tasks during an update or a start-first drain.
-                let starts_first = view.service(&task.service).is_none_or(|service| {
-                    service.spec.update.order == UpdateOrder::StartFirst || service.update.is_some()
-                });
-                let two = revisions.is_empty() || (revisions.len() == 1 && starts_first);
-                assert!(two, "a slot has too many live tasks: {revisions:?} {task:?}");
-                revisions.push(task.revision);
-            }
-            check_wait(task);
-            assert!(
-                view.revision(&task.revision_key()).is_some(),
-                "a task without its revision"
-            );
-        }
-        for node in view.nodes() {
-            check_node(&view, node);
-        }
-    }
-}
-
-/// Returns the addresses that an object holds.
-fn held(object: &Object) -> Vec<IpAddr> {
-    let attachments = match object {
-        Object::Task(task) if task.status.state.is_terminal() => &[][..],
-        Object::Task(task) => &task.attachments,
-        Object::Service(service) => &service.endpoint.vips,
-        _ => &[],
-    };
-    attachments
-        .iter()
-        .flat_map(|attachment| attachment.addresses.iter())
-        .collect()
-}
-
-/// Checks that waiting tasks have a wait code, and that running and finished ones have none except
-/// `PortTaken` and that of a node that is down.
-fn check_wait(task: &Task) {
-    let state = task.status.state;
-    let should_run = task.desired == DesiredState::Running;
-    let stopping = task.desired >= DesiredState::Shutdown;
-    let waits = !state.is_terminal()
-        && (stopping || state <= TaskState::Assigned || (state == TaskState::Ready && !should_run));
-    if waits {
-        assert!(task.wait.is_some(), "it waits without a reason: {task:?}");
-    }
-    if state.is_terminal() || (state == TaskState::Running && !stopping) {
-        let code = task.wait.as_ref().map(|wait| wait.code);
-        let reported = code.filter(|code| {
-            ![WaitCode::PortTaken, WaitCode::NoReadyNode].contains(code) || state.is_terminal()
-        });
-        assert_eq!(reported, None, "it does not wait: {task:?}");
-    }
-}
-
-/// Checks that a node is not overcommitted and has no duplicate host port.
-fn check_node(view: &StoreView, node: &Node) {
-    let mut cpu = 0;
-    let mut memory = 0;
-    let mut ports = BTreeSet::new();
-    let on_node = view.tasks_on_node(&node.id);
-    for task in
-        on_node.filter(|task| task.status.state >= TaskState::Assigned && !task.status.state.is_terminal())
-    {
-        let revision = view.revision(&task.revision_key()).unwrap();
-        cpu += revision.task.reservations.cpu.0;
-        memory += revision.task.reservations.memory.0;
-        let own = |port: &&PublishedPort| port.mode == PortMode::Host;
-        for port in revision.ports.iter().filter(own) {
-            assert!(
-                ports.insert((port.protocol, port.published, port.host_ip)),
-                "a port twice: {task:?}"
-            );
-        }
-    }
-    let has = node.description.as_ref().map(|d| d.resources).unwrap_or_default();
-    assert!(
-        cpu <= has.cpu.0 && memory <= has.memory.0,
-        "over its reservations: {node:?}"
-    );
 }
 
 pub(crate) fn task_report(task: TaskId, state: TaskState) -> TaskReport {
@@ -661,6 +537,7 @@ pub(crate) fn task_report(task: TaskId, state: TaskState) -> TaskReport {
             reason: None,
             oom_kills: 0,
             has_anonymous_volumes: false,
+            listening: Default::default(),
         },
         wait: None,
     }
@@ -697,12 +574,15 @@ impl Worker {
         for (id, assignment) in &mut self.tasks {
             let state = self.states.get_mut(id).unwrap();
             let awaits_report = std::mem::take(&mut assignment.awaits_report);
+            let image = &assignment.spec.container.image;
             let next = match (assignment.task.desired, *state) {
                 (_, state) if awaits_report => state,
                 (_, state) if state.is_terminal() => continue,
                 (DesiredState::Shutdown | DesiredState::Remove, _) => TaskState::Shutdown,
                 (_, TaskState::New | TaskState::Pending | TaskState::Assigned) => TaskState::Accepted,
                 (_, TaskState::Accepted) => TaskState::Preparing,
+                (_, TaskState::Preparing) if image.ends_with(MISSING) => TaskState::Rejected,
+                (_, TaskState::Preparing) if image.ends_with(SLOW) && self.is_downloading => continue,
                 (_, TaskState::Preparing) => TaskState::Ready,
                 (DesiredState::Running, TaskState::Ready) => TaskState::Starting,
                 (DesiredState::Running, TaskState::Starting) => TaskState::Running,

@@ -130,6 +130,7 @@ impl History {
             crate::outcomes::check_event(&self.view, event)?;
             if event.index == view.index() {
                 promises::check_event(view, event)?;
+                promises::releases::check_event(view, event)?;
                 crate::outcomes::check_restore(view, event)?;
                 crate::trust::check_event(view, event)?;
             }
@@ -183,7 +184,7 @@ fn check_task(old: &Task, new: &Task) -> Result<(), String> {
     if old.status.state.is_terminal() && after != before {
         return Err(format!("task {id} had ended as {before:?} and became {after:?}"));
     }
-    if new.requested_state() < old.requested_state() {
+    if new.requested_state() < old.requested_state() && old.status.state >= TaskState::Assigned {
         return Err(format!(
             "task {id} went back from desired state {:?} to {:?}",
             old.desired, new.desired
@@ -192,8 +193,8 @@ fn check_task(old: &Task, new: &Task) -> Result<(), String> {
     if old.node.is_some() && old.node != new.node {
         return Err(format!("task {id} moved from {:?} to {:?}", old.node, new.node));
     }
-    if (&old.service, &old.slot, old.revision) != (&new.service, &new.slot, new.revision) {
-        return Err(format!("task {id} changed its service, slot or revision"));
+    if (&old.service, &old.slot) != (&new.service, &new.slot) {
+        return Err(format!("task {id} changed its service or slot"));
     }
     Ok(())
 }
@@ -214,9 +215,13 @@ fn check_count(old: &shoal_core::model::Labels, new: &shoal_core::model::Labels)
     ))
 }
 
-/// Returns whether the task holds its reservations: it is assigned and not terminated.
+/// Returns whether the task holds its reservations: it is assigned and not terminated. A provisional one takes none until it
+/// may start.
 fn is_placed(task: &Task) -> bool {
-    task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
+    let may_start = task.desired == shoal_core::model::DesiredState::Running || task.status.has_run();
+    task.status.state >= TaskState::Assigned
+        && !task.status.state.is_terminal()
+        && (may_start || !task.is_provisional)
 }
 
 /// Returns whether the task occupies its slot: it should run and is not terminated.
@@ -235,8 +240,7 @@ fn check_slot(view: &StoreView, service: &ServiceId, slot: &Slot) -> Result<(), 
     let starts_first = view
         .service(service)
         .is_none_or(|service| service.spec.update.order == UpdateOrder::StartFirst);
-    // It may also have two during a stop-first update on a paused node, where the new task stays `Ready`
-    // until another node is found.
+    // It may also have two during a stop-first update, where the new task stays `Ready` until the old one has stopped.
     let is_held = live
         .iter()
         .any(|task| task.desired == shoal_core::model::DesiredState::Ready);

@@ -7,7 +7,10 @@ mod project;
 mod runner;
 mod volumes;
 
-pub(super) use project::{BAD_IMAGE, DURATION_VARIABLE, RENAMED_SUFFIX, STACK_PREFIX, is_stack_data};
+pub(super) use project::{
+    BAD_IMAGE, DEAF_IMAGE, DURATION_VARIABLE, RENAMED_SUFFIX, ROUTE_PORT, SLOW_IMAGE, STACK_PREFIX,
+    is_stack_data,
+};
 pub(super) use runner::{DiskAction, VolumeRunner};
 
 use crate::{

@@ -112,7 +112,7 @@ fn is_good(view: &StoreView, service: &Service) -> bool {
     revision.is_some_and(|revision| revision.outcome == Outcome::Good)
 }
 
-fn is_awaited(view: &StoreView, service: &Service) -> bool {
+pub(crate) fn is_awaited(view: &StoreView, service: &Service) -> bool {
     let mut dependencies = view.services().flat_map(|other| &other.spec.depends_on);
     dependencies
         .any(|other| other.service == service.spec.name && other.condition == StartCondition::Completed)

@@ -6,6 +6,7 @@
 pub(super) mod placement;
 pub(super) mod plan;
 pub(super) mod quotas;
+pub(super) mod releases;
 pub(super) mod restarts;
 pub(super) mod writers;
 

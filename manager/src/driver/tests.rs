@@ -203,6 +203,7 @@ async fn session_receives_assignments_and_report_acks() {
         reason: None,
         oom_kills: 0,
         has_anonymous_volumes: false,
+        listening: Default::default(),
     };
     let mut events = handle.subscribe(None).unwrap();
     feed.reports(

@@ -68,6 +68,7 @@ fn task(number: u64, desired: DesiredState, state: TaskState) -> Task {
             reason: None,
             oom_kills: 0,
             has_anonymous_volumes: false,
+            listening: Default::default(),
         },
         not_before: None,
         network_container: None,
@@ -77,6 +78,7 @@ fn task(number: u64, desired: DesiredState, state: TaskState) -> Task {
         stop: Default::default(),
         run: 0,
         dismissed: false,
+        is_provisional: false,
     }
 }
 
@@ -100,6 +102,7 @@ fn state(tasks: &[(NodeState, DesiredState, TaskState)]) -> StoreView {
         completion: None,
     };
     let service = Service {
+        release: Default::default(),
         pending: None,
         id: ServiceId::LOWEST,
         meta: Meta::default(),

@@ -1,4 +1,4 @@
-//! Adds the leader's own observations to the list of problems, and serves it.
+//! Adds the leader's own observations to the list of problems and to verdicts, and serves them.
 
 use crate::{
     access::CallScope,
@@ -9,7 +9,7 @@ use shoal_api::v1::{self, problems_server::Problems};
 use shoal_core::{
     report::{
         problems::{self, Observations, Problem},
-        verdict,
+        verdict::{self, Surroundings},
     },
     store::StoreView,
 };
@@ -81,12 +81,12 @@ impl Problems for ProblemsService {
         request: Request<v1::ListVerdictsRequest>,
     ) -> Result<Response<v1::ListVerdictsResponse>, Status> {
         let full = self.0.view();
-        let now = self.0.now();
+        let around = Surroundings::new(&full, &self.0.proxy_reports.problems(), self.0.now());
         let visible = CallScope::of(&request).view(full.clone());
         let mut verdicts = Vec::new();
         let mut by_stack = BTreeMap::<_, Vec<_>>::new();
         for service in visible.services().filter_map(|service| full.service(&service.id)) {
-            let found = verdict::of_service(&full, service, now);
+            let found = verdict::of_service(&around, service);
             by_stack.entry(service.stack.as_ref()).or_default().push(found);
             verdicts.push((service.id.to_string(), found));
         }
@@ -106,6 +106,15 @@ impl Problems for ProblemsService {
                 .collect(),
             tasks: task_verdicts(&visible),
         }))
+    }
+
+    async fn await_change(
+        &self,
+        request: Request<v1::AwaitedChange>,
+    ) -> Result<Response<v1::ChangeVerdict>, Status> {
+        let scope = CallScope::of(&request);
+        let verdict = super::changes::await_verdict(&self.0, &scope, request.into_inner()).await?;
+        Ok(Response::new(verdict))
     }
 }
 

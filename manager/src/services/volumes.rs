@@ -473,12 +473,18 @@ impl Volumes for VolumesService {
                 );
                 status(details.with_hint("see `shoal volume ls --cluster` and `shoal events`"))
             })?;
+        let scope = CallScope::of(&request);
+        let resumed = holds::resumed_services(&view, operation);
+        let services = resumed
+            .iter()
+            .filter_map(|id| scope.service(&view, id.as_str()).ok());
         Ok(Response::new(v1::AwaitOperationResponse {
             hostname: host_name(&view, &operation.node),
             operation: Some(operation.as_ref().clone().into()),
             done: progress.done,
             total: progress.total,
             remaining: progress.remaining,
+            services: services.map(|service| service.id.to_string()).collect(),
         }))
     }
 

@@ -72,6 +72,8 @@ struct State {
     paused_until: Option<Instant>,
     /// The times of the first and the last failure to connect since the last success.
     failures: Option<(Instant, Instant)>,
+    /// The `Host` of the last of those failures.
+    refused_host: Vec<u8>,
 }
 
 enum Sender {
@@ -117,6 +119,17 @@ impl Backend {
             .is_some_and(|(first, last)| last - first >= UNREACHABLE_AFTER)
     }
 
+    /// Connects to a task that is reported as unreachable, so that the report ends even if no request arrives.
+    pub(crate) fn recheck(self: &Arc<Self>) {
+        let now = Instant::now();
+        let mut state = lock(&self.state);
+        if state.in_flight == 0 && state.paused_until.is_none_or(|until| until <= now) {
+            let host = std::mem::take(&mut state.refused_host);
+            let backend = Arc::clone(self);
+            tokio::spawn(async move { drop(backend.lease(&host, true, now).await) });
+        }
+    }
+
     /// Returns a connection, or pauses the backend if there is none.
     pub(crate) async fn lease(
         self: Arc<Self>,
@@ -151,11 +164,12 @@ impl Backend {
                 Ok(Err(_refused)) => lease.backend.pause(REFUSED_PAUSE),
                 Err(_elapsed) => lease.backend.pause(SILENT_PAUSE),
             }
-            let failures = &mut lock(&lease.backend.state).failures;
-            *failures = lease
-                .sender
-                .is_none()
-                .then(|| (failures.map_or(now, |(first, _)| first), now));
+            let mut state = lock(&lease.backend.state);
+            let first = state.failures.take().map_or(now, |(first, _)| first);
+            if lease.sender.is_none() {
+                state.failures = Some((first, now));
+                host.clone_into(&mut state.refused_host);
+            }
         }
         Some(lease).filter(|lease| lease.sender.is_some())
     }

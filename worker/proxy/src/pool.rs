@@ -206,6 +206,7 @@ impl Pool {
         ))
     }
 
+    /// Returns the service's name and the report if a task keeps refusing connections, and tries that task again.
     pub(crate) fn problem(&self) -> Option<(String, String)> {
         let members = lock(&self.members);
         let name = &members.service.as_ref()?.name;
@@ -214,6 +215,7 @@ impl Pool {
             .by_cookie
             .values()
             .find(|backend| backend.is_unreachable())
+            .inspect(|backend| backend.recheck())
             .map(|it| {
                 if it.protocol == RouteProtocol::Https {
                     " with TLS 1.2 or 1.3"

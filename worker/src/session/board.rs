@@ -11,7 +11,7 @@ use crate::tasks::assignment::{AssignedTask, AssignmentSet, TaskProgress};
 use crate::tasks::health::{HealthLog, HealthStatus};
 use crate::tasks::task::Report;
 use shoal_agent_runtime::{ContainerId, OomCause};
-use shoal_core::model::{DesiredState, RestartCondition, TaskId, TaskState, WallTime};
+use shoal_core::model::{DesiredState, RestartCondition, TaskId, TaskState, WaitCode, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -36,6 +36,8 @@ pub struct PostedReport {
     pub health: Option<HealthStatus>,
     /// The number of the container's processes that were killed for memory. The board maintains it.
     pub oom_kills: u32,
+    /// Whether the container listens on each port of its routes and published ports. The board keeps the last result.
+    pub listening: BTreeMap<u16, bool>,
 }
 
 impl PostedReport {
@@ -113,9 +115,12 @@ impl Board {
         let mut state = self.state();
         let id = posted.task.id.clone();
         let old = state.tasks.get(&id);
-        posted.oom_kills = old
-            .filter(|old| old.container == posted.container)
-            .map_or(0, |old| old.oom_kills);
+        if let Some(old) = old.filter(|old| old.container == posted.container) {
+            posted.oom_kills = old.oom_kills;
+            if posted.listening.is_empty() {
+                posted.listening.clone_from(&old.listening);
+            }
+        }
         self.history.observe(old, &posted);
         let is_unchanged = old.map(|old| &old.report) == Some(&posted.report);
         let delay = if posted.is_progress() {
@@ -150,6 +155,21 @@ impl Board {
             state.unsent.insert(id.clone());
             self.send_within(state, Duration::ZERO);
             self.events.container(container, "oom", &[]);
+        }
+    }
+
+    /// Reports the ports on which a running container listens, if they have changed.
+    pub(crate) fn set_listening(&self, id: &TaskId, container: &ContainerId, ports: &BTreeMap<u16, bool>) {
+        let mut state = self.state();
+        let Some(posted) = state.tasks.get_mut(id) else {
+            return;
+        };
+        let is_serving =
+            posted.report.state == TaskState::Running && posted.report.wait != Some(WaitCode::Stopping);
+        if posted.container == *container && posted.listening != *ports && is_serving {
+            posted.listening.clone_from(ports);
+            state.unsent.insert(id.clone());
+            self.send_within(state, Duration::ZERO);
         }
     }
 
@@ -310,6 +330,7 @@ mod tests {
             wall: WallTime(0),
             health: None,
             oom_kills: 0,
+            listening: Default::default(),
         }
     }
 

@@ -45,6 +45,7 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         mac_addresses: chosen.collect(),
         writer_limits: assignment.writer_limits,
         keeps_anonymous_volumes: assignment.keeps_anonymous_volumes,
+        is_provisional: task.is_provisional,
         payloads: assignment.payloads,
         id: task.id,
         service: task.service,
@@ -82,6 +83,7 @@ pub(crate) fn report(posted: &PostedReport) -> TaskReport {
         pid: report.pid,
         reason: report.reason,
         oom_kills: posted.oom_kills,
+        listening: posted.listening.clone(),
         has_anonymous_volumes: report.has_anonymous_volumes,
         // The managers fill in `at` and `started`.
         at: Timestamp::ZERO,

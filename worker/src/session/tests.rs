@@ -224,6 +224,7 @@ fn post(board: &Board, number: u32, state: TaskState) {
         wall: WallTime(0),
         health: None,
         oom_kills: 0,
+        listening: Default::default(),
     });
 }
 

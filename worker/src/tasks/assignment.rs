@@ -9,8 +9,8 @@ use shoal_core::data::volumes::writers::WriterLimits;
 use shoal_core::model::task_labels::CONTAINER_NAME_LABEL;
 use shoal_core::model::{
     Attachment, ContainerIdFormat, DataId, DesiredState, Labels, LiveLimits, MacAddress, NetworkId,
-    NetworkMode, NetworkUse, PayloadKey, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState,
-    container_id, kept_files,
+    NetworkMode, NetworkUse, PayloadKey, PublishedPort, RestartPolicy, ServiceId, Slot, TaskId, TaskSpec,
+    TaskState, container_id, kept_files,
 };
 use shoal_core::plan::dispatcher::TablesDiff;
 use shoal_core::{model::ServiceLifecycle, store::format::labels::Labelled};
@@ -59,6 +59,9 @@ pub struct AssignedTask {
     /// Whether the task's anonymous volumes belong to its replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_anonymous_volumes: bool,
+    /// Whether the task's predecessor may still hold its host ports, devices or address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_provisional: bool,
     /// The versions of the task's secrets and configs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub payloads: Vec<PayloadKey>,
@@ -104,6 +107,7 @@ pub struct LiveSettings {
     pub container_name: Option<String>,
     pub stop_grace: Option<Duration>,
     pub stop_signal: Option<String>,
+    pub restart: RestartPolicy,
     pub limits: LiveLimits,
     pub links: Links,
 }
@@ -158,6 +162,7 @@ impl AssignedTask {
             container_name: self.container_name().cloned(),
             stop_grace: container.stop_grace,
             stop_signal: container.stop_signal.clone(),
+            restart: self.spec.restart,
             limits: LiveLimits::of(container),
             links: Links {
                 mode: container.network,
@@ -174,6 +179,7 @@ impl AssignedTask {
         self.set_container_name(to.container_name);
         self.spec.container.stop_grace = to.stop_grace;
         self.spec.container.stop_signal = to.stop_signal;
+        self.spec.restart = to.restart;
         to.limits.apply_to(&mut self.spec.container);
         self.spec.container.network = to.links.mode;
         self.attachments = to.links.attachments;

@@ -44,7 +44,7 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// passes through `Withdrawing` before `PreStop`. A task with no running process skips ahead to `Detaching`.
 ///
 /// - `Attaching`, `Withdrawing` and `Detaching` apply only to tasks with their own network interfaces.
-/// - `Deferred` precedes `Creating` for a task with plugin volumes or kept files that may not start yet.
+/// - `Deferred` precedes `Creating` for a task that may not start yet, and needs something that its predecessor has.
 /// - `AwaitingWriters` precedes `Checking` for a task with writable data.
 /// - `PostStart` and `PreStop` apply only to tasks with such hooks.
 /// - A failure to fetch, create or attach waits in `Refused` until the restart delay has passed.
@@ -166,6 +166,7 @@ impl TaskMachine {
         let before = self.task.live_settings();
         let limited = before.limits != to.limits;
         let linked = before.links != to.links;
+        self.in_place.policy = to.restart;
         self.task.set_live_settings(to);
         self.networks_changed |= linked;
         let steps = [(limited, Step::Limit), (linked, Step::Attach)];

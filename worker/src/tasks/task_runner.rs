@@ -17,6 +17,7 @@ use crate::tasks::assignment::{AssignedTask, LiveSettings};
 use crate::tasks::clients::AttachedClients;
 use crate::tasks::disk::Disk;
 use crate::tasks::hooks;
+use crate::tasks::listeners::Listeners;
 use crate::tasks::network_probe;
 use crate::tasks::pauses::PausedContainers;
 use crate::tasks::payloads;
@@ -27,13 +28,14 @@ use crate::tasks::task::{
 };
 use shoal_agent_runtime::{ContainerId, Exit, ExitReason};
 use shoal_core::error_chain;
-use shoal_core::model::{DesiredState, TaskId, WallTime};
+use shoal_core::model::{DesiredState, TaskId, TaskState, WallTime};
 use shoal_images::image::Progress;
 use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio_util::task::AbortOnDropHandle;
 
 /// The exit code of a process that SIGKILL has ended.
 const KILLED_EXIT_CODE: i32 = 137;
@@ -86,10 +88,12 @@ struct TaskRunner<R> {
     updates: mpsc::Sender<Input>,
     /// The running step that can be cancelled: a fetch or hooks.
     cancellable: Option<AbortHandle>,
-    posted: Option<(u32, shoal_core::model::TaskState, WallTime)>,
+    posted: Option<(u32, TaskState, WallTime)>,
     /// The attempt number and creation time of the task's latest container.
     created: Option<(u32, WallTime)>,
     events: TaskEvents,
+    /// The attempt whose ports have been examined, and the task that goes on examining them.
+    listeners: Option<(u32, Option<AbortOnDropHandle<()>>)>,
 }
 
 /// Runs a task until it is unassigned and cleaned up. `created` is the attempt number and creation time of
@@ -211,6 +215,7 @@ impl<R: TaskRuntime> TaskRunner<R> {
             updates,
             cancellable: None,
             posted: None,
+            listeners: None,
             created,
         }
     }
@@ -308,6 +313,8 @@ impl<R: TaskRuntime> TaskRunner<R> {
             crash::reached("worker.report.1-noted");
         }
         tracing::debug!(task = %self.task.id, state = report.state.name(), message = report.message, "reporting task status");
+        let listeners = self.examine_ports(&report).await;
+        let attempt = report.attempt;
         self.shared.board.post(PostedReport {
             task: Arc::clone(&self.task),
             container: self.container.clone(),
@@ -315,13 +322,39 @@ impl<R: TaskRuntime> TaskRunner<R> {
             wall,
             health: self.machine.health(),
             oom_kills: 0,
+            listening: listeners
+                .as_ref()
+                .map(|found| found.ports.clone())
+                .unwrap_or_default(),
         });
+        if let Some(listeners) = listeners {
+            let follower = listeners.follow(Arc::clone(&self.shared.board), self.container.clone());
+            self.listeners = Some((attempt, Some(follower)));
+        }
         self.events.health(self.machine.health(), &self.container);
         crash::reached(if durable {
             "worker.end.3-posted"
         } else {
             "worker.report.2-posted"
         });
+    }
+
+    /// Examines the container's ports if this is its first report as running, which must not leave them open to doubt.
+    async fn examine_ports(&mut self, report: &Report) -> Option<Listeners> {
+        if report.state != TaskState::Running {
+            self.listeners = None;
+            return None;
+        }
+        if self
+            .listeners
+            .as_ref()
+            .is_some_and(|(attempt, _)| *attempt == report.attempt)
+        {
+            return None;
+        }
+        self.listeners = Some((report.attempt, None));
+        let namespace = async { self.shared.runtime.namespace(&self.container).await.ok() };
+        Listeners::of(&self.task, namespace, &self.shared.network).await
     }
 
     /// Applies any changed task settings and returns the input for the new desired state.

@@ -452,6 +452,7 @@ impl ValueGen {
                 .into_iter()
                 .collect(),
             pending: self.maybe(Self::pending_change),
+            release: self.release(),
             removal: self.maybe(|d| Removal {
                 after: d.list(Self::service_id).into_iter().collect(),
                 until: d.timestamp(),
@@ -560,6 +561,10 @@ impl ValueGen {
     fn status(&mut self) -> TaskStatus {
         TaskStatus {
             has_anonymous_volumes: self.flag(),
+            listening: self
+                .list(|d| (u16::try_from(d.number() % 65_536).unwrap(), d.flag()))
+                .into_iter()
+                .collect(),
             state: self.state(),
             attempt: self.number_u32(),
             message: self.text(),
@@ -609,6 +614,7 @@ impl ValueGen {
             not_before: self.maybe(Self::timestamp),
             run: self.number(),
             dismissed: self.flag(),
+            is_provisional: self.flag(),
             sequence: self.number(),
             restarts: RestartHistory {
                 count: self.number_u32(),

@@ -97,8 +97,11 @@ pub(crate) async fn run(client: &Client, StackLogsArgs { options, stack }: Stack
         logs.print().await?;
     }
     // A stack that was removed may still have logs.
-    if logs.cursors.borrow().is_empty() {
-        services.map(drop)
+    if logs.is_empty() {
+        connection
+            .check_stack_access(&stack)
+            .await
+            .and(services.map(drop))
     } else {
         Ok(())
     }
@@ -120,6 +123,11 @@ impl<'a> StackLogs<'a> {
             printer,
             cursors: RefCell::default(),
         }
+    }
+
+    /// Returns whether no log has been found so far.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.cursors.borrow().is_empty()
     }
 
     /// Follows the logs while `work` runs, and then prints the lines that were still on their way.

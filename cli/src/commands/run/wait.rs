@@ -166,7 +166,7 @@ impl ServicePresence {
             WatchEvent::Service(_) => self.exists = true,
             WatchEvent::ServiceRemoved(_) => self.exists = false,
             WatchEvent::Reset => *self = Self::default(),
-            WatchEvent::SnapshotEnd { .. } => self.is_synced = true,
+            WatchEvent::SnapshotEnd => self.is_synced = true,
             WatchEvent::TaskRemoved(_) => {}
         }
         None
@@ -208,7 +208,7 @@ mod tests {
     fn removal_is_detected_after_snapshot() {
         let mut presence = ServicePresence::default();
         assert!(!presence.is_gone());
-        presence.apply(WatchEvent::SnapshotEnd { now: Timestamp::ZERO });
+        presence.apply(WatchEvent::SnapshotEnd);
         assert!(presence.is_gone(), "it was removed before the watch started");
         presence.exists = true;
         assert!(!presence.is_gone());
@@ -232,6 +232,7 @@ mod tests {
             reason: None,
             oom_kills: 0,
             has_anonymous_volumes: false,
+            listening: Default::default(),
         };
         assert!(ended(Some(Timestamp(1)), None).has_run());
         assert!(ended(None, Some(7)).has_run());

@@ -7,11 +7,12 @@ use crate::{
     commands::request_id,
     complete::{Names, names},
     output::print,
+    progress::Wait,
     response::rpc_error,
 };
 use anyhow::Result;
 use shoal_api::v1;
-use shoal_core::request::UpdateTarget;
+use shoal_core::{report::verdict::Goal, request::UpdateTarget};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct PauseArgs {
@@ -51,11 +52,18 @@ pub(crate) async fn pause_or_resume(
         resume: resume.is_some(),
         request_id: request_id(),
     };
+    let since = Wait::now(&connection).await?;
     let result = connection.control().pause_update(request).await;
     let response = result.map_err(rpc_error)?.into_inner();
     print(&format!("{reference}\n"))?;
     match resume {
-        Some(wait) => wait.wait(&connection, response.service_ids).await,
+        Some(flags) => {
+            let wait = Wait {
+                since,
+                ..Wait::of_ids(&response.service_ids, Goal::Ready)?
+            };
+            flags.apply(wait).follow(&connection).await
+        }
         None => Ok(()),
     }
 }

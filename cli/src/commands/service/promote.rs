@@ -5,10 +5,12 @@ use crate::{
     commands::request_id,
     complete::{Names, names},
     output::print,
+    progress::Wait,
     response::rpc_error,
 };
 use anyhow::Result;
 use shoal_api::v1;
+use shoal_core::report::verdict::{Goal, Target};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct PromoteArgs {
@@ -21,12 +23,19 @@ pub(crate) struct PromoteArgs {
 
 pub(crate) async fn run(client: &Client, args: PromoteArgs) -> Result<()> {
     let connection = client.connect().await?;
-    let id = get_service(&connection, &args.service).await?.id.to_string();
+    let service = get_service(&connection, &args.service).await?;
     let request = v1::PromoteRequest {
-        reference: id.clone(),
+        reference: service.id.to_string(),
         request_id: request_id(),
     };
     connection.routing().promote(request).await.map_err(rpc_error)?;
     print(&format!("{}\n", args.service))?;
-    args.wait.wait(&connection, vec![id]).await
+    let target = Target {
+        revision: Some(service.revision),
+        ..Target::of(&service, Goal::Ready)
+    };
+    args.wait
+        .apply(Wait::of_targets(vec![target]))
+        .follow(&connection)
+        .await
 }

@@ -6,7 +6,8 @@ use super::{Client, WaitArgs, get_service, print_warnings};
 use crate::{
     commands::{conflict::retry_on_conflict, request_id},
     complete::{Names, names},
-    output::print,
+    journal,
+    output::{note_line, one_line, print},
 };
 use anyhow::Result;
 use shoal_api::v1;
@@ -14,8 +15,8 @@ use shoal_api::v1;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RollbackArgs {
     #[command(flatten)]
-    pub(super) force: crate::journal::Force,
-    /// Revision number from `service history` (default: the last earlier revision that ran)
+    pub(super) force: journal::Force,
+    /// Revision number from `service history` (default: the previous release)
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
     #[command(flatten)]
@@ -52,5 +53,10 @@ pub(super) async fn roll_back(
     .await?;
     print_warnings(&response.warnings);
     print(&format!("{reference}\n"))?;
+    if !wait.quiet {
+        journal::details("service")
+            .iter()
+            .for_each(|detail| note_line(&format!("    {}", one_line(detail))));
+    }
     wait.wait(&connection, vec![id]).await
 }

@@ -11,6 +11,7 @@ use crate::{
     },
     complete::{Names, names},
     connect::Connection,
+    failure::{Exit, NOT_RUN},
     output::{note_line, print},
     response::rpc_error,
     spec::{Pair, parse_pair},
@@ -81,10 +82,25 @@ pub(crate) async fn follow_run(
     };
     let result = match wait::until_ready(&connection, &id, 1).await {
         Err(error) => Err(not_run(error)),
-        Ok(task) => match Box::pin(attach_to_task(&connection, task, options, true)).await {
+        Ok(task) => match Box::pin(wait::unless_start_fails(
+            &connection,
+            &id,
+            1,
+            attach_to_task(&connection, task, options, true),
+        ))
+        .await
+        {
             Ok(SessionEnd::Exited(exit)) => session::exit_result(&exit),
             // The reader of the output has left. The run ends as a local command would.
             Err(error) if error.downcast_ref() == Some(&session::BROKEN_PIPE) => Err(error),
+            // The command could not be started, or another program holds one of its ports.
+            Err(error)
+                if error
+                    .downcast_ref()
+                    .is_some_and(|exit: &Exit| (NOT_RUN..128).contains(&exit.0)) =>
+            {
+                Err(error)
+            }
             end => {
                 note_line(&format!(
                     "shoal: {name} may still be running. `shoal service logs` and `ps` show its result, and `rm` removes it."

@@ -10,14 +10,17 @@ use crate::{
     connect::Connection,
     failure::usage,
     output::{note, print},
-    progress::{FollowOptions, Omissions},
+    progress::Wait,
     registry_login,
     response::{rpc_error, service_summary},
     spec::{CommandLine, TaskFlags, UpdateLists, parse_command_line},
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
-use shoal_core::model::{Service, ServiceSpec};
+use shoal_core::{
+    model::{Service, ServiceSpec},
+    report::verdict::{Goal, Target},
+};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(
@@ -34,7 +37,7 @@ pub(crate) struct UpdateArgs {
     /// Replace all tasks even if nothing changed, or run an unscheduled job again
     #[arg(long)]
     force: bool,
-    /// Roll back to the last earlier revision that ran
+    /// Roll back to the previous release
     #[arg(long)]
     rollback: bool,
     #[command(flatten)]
@@ -115,18 +118,17 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     warnings.extend(response.warnings);
     print_warnings(&warnings);
     print(&format!("{}\n", args.service))?;
-    let options = FollowOptions {
-        services: vec![id.clone()],
-        revisions: [(id, response.revision)].into(),
-        warnings,
-        ..FollowOptions::default()
+    let target = Target {
+        revision: (response.revision > 0).then_some(response.revision),
+        ..Target::new(id.parse()?, Goal::Ready)
     };
-    args.wait
-        .wait_and_check(&connection, options, async |_| Omissions::default())
-        .await
+    let wait = Wait {
+        warnings,
+        ..Wait::of_targets(vec![target])
+    };
+    args.wait.apply(wait).follow(&connection).await
 }
 
-/// Fetches the current state of a service.
 /// Replaces the service's tasks without changing its spec.
 pub(crate) async fn force_update(client: &Client, service: &str, wait: WaitArgs) -> Result<()> {
     let args = UpdateArgs {
@@ -138,6 +140,7 @@ pub(crate) async fn force_update(client: &Client, service: &str, wait: WaitArgs)
     Box::pin(run(client, args)).await
 }
 
+/// Fetches the current state of a service.
 pub(crate) async fn get_service(connection: &Connection, reference: &str) -> Result<Service> {
     let request = v1::GetServiceRequest {
         reference: reference.to_owned(),

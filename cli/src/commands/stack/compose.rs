@@ -10,7 +10,6 @@ pub(super) mod lifecycle;
 mod lists;
 pub(super) mod logs;
 mod run;
-pub(super) mod startup;
 
 use super::{
     Client,

@@ -27,15 +27,17 @@ use crate::{
     compose_files::{ComposeArgs, ComposeFiles, StackName},
     connect::Connection,
     output::{note, note_line, one_line, print},
-    progress::{FollowOptions, Omissions},
+    progress::{Omissions, Wait},
     registry_login,
     response::rpc_error,
 };
 use anyhow::{Context, Result};
+use sha2::{Digest as _, Sha256};
 use shoal_api::v1::{self, StackAction};
 use shoal_compose::Loaded;
 use shoal_core::{
     model::{Service, ServiceSpec, StackSpec},
+    report::verdict::{Goal, Target},
     review::{Finding, FindingCode},
 };
 use std::{
@@ -138,10 +140,7 @@ impl DeployArgs {
             with_registry_auth: false,
             host_paths: false,
             ship_files: false,
-            wait: WaitArgs {
-                detach: false,
-                quiet: false,
-            },
+            wait: WaitArgs::default(),
             stack: None,
             memory: BuildMemory::default(),
             on_loss: OnLoss::Warn,
@@ -321,6 +320,21 @@ fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeploySta
     } else {
         loaded.project_binds.iter().cloned().collect()
     };
+    let source = |name: &String| {
+        let context = loaded
+            .builds
+            .get(name)
+            .map(|build| build.context.trim_start_matches(&loaded.project_dir));
+        let source = v1::ServiceSource {
+            // A repository's URL may contain a token.
+            build_context: context
+                .map(|context| format!("{:.16x}", Sha256::digest(context)))
+                .unwrap_or_default(),
+            sets_failure_action: loaded.with_failure_action.contains(name),
+        };
+        (name.clone(), source)
+    };
+    let sources = spec.services.keys().map(source).collect();
     v1::DeployStackRequest {
         default_backups: args.default_backups,
         known_format: shoal_core::store::ENTRY_VERSION,
@@ -338,6 +352,7 @@ fn request(args: &DeployArgs, loaded: &Loaded, spec: StackSpec) -> v1::DeploySta
             .stop_grace
             .map(|grace| u64::try_from(grace.as_nanos()).unwrap_or(u64::MAX)),
         generated_secrets: loaded.generated_secrets.iter().cloned().collect(),
+        sources,
         ..v1::DeployStackRequest::default()
     }
 }
@@ -401,7 +416,7 @@ pub(super) async fn report(
     connection: &Connection,
     response: v1::DeployStackResponse,
     plan: bool,
-    wait: WaitArgs,
+    flags: WaitArgs,
     mut review: Review,
     earlier: Seeds,
 ) -> Result<()> {
@@ -410,28 +425,31 @@ pub(super) async fn report(
     if plan {
         return review.check_strict();
     }
-    if !wait.detach {
+    if !flags.detach {
         mirror::follow_deploy(connection, &response).await?;
     }
     let remaining = response
         .changes
         .into_iter()
         .filter(|change| change.action() != StackAction::Remove);
-    let revisions =
-        BTreeMap::from_iter(remaining.filter_map(|change| Some((change.service_id?, change.revision))));
-    let options = FollowOptions {
-        services: revisions.keys().cloned().collect(),
-        revisions,
+    let targets = remaining.filter_map(|change| {
+        Some(Target {
+            revision: (change.revision > 0).then_some(change.revision),
+            name: change.service,
+            ..Target::new(change.service_id?.parse().ok()?, Goal::Ready)
+        })
+    });
+    let wait = flags.apply(Wait {
         warnings: review.warnings,
         strict: review.is_strict,
-        quiet: wait.quiet,
-    };
+        ..Wait::of_targets(targets.collect())
+    });
     let check = async |has_failed| {
         earlier
             .verify_replacements(connection, &response.id, has_failed)
             .await
     };
-    wait.wait_and_check(connection, options, check).await
+    wait.follow_and_check(connection, check).await
 }
 
 /// Formats one line per network, service and changed setting, each followed by its differences.

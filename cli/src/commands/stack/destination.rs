@@ -187,11 +187,39 @@ impl Destination {
     /// Returns the stack's services, including the jobs of `run`.
     pub(super) async fn services(&self) -> Result<Vec<Service>> {
         let services = services_of(&self.connection, &self.stack).await?;
+        if services.is_empty() {
+            self.connection.check_stack_access(&self.stack).await?;
+        }
         Ok(services.into_iter().map(|summary| summary.service).collect())
     }
 
-    /// Returns the deployed services among the named ones. Without names, those of the active profiles are meant.
+    /// Returns the named services, or those of the active profiles. On servers, it is an error if one is not deployed.
     pub(super) async fn select(&mut self, names: &[String]) -> Result<Vec<Service>> {
+        let services = self.select_deployed(names).await?;
+        let deployed = Vec::from_iter(services.iter().map(|service| self.short_name(&service.spec.name)));
+        let absent = names.iter().find(|name| !deployed.contains(&name.as_str()));
+        if absent.is_some() || services.is_empty() {
+            self.refuse_absence(absent)?;
+        }
+        Ok(services)
+    }
+
+    /// Fails on servers, where a command that finds no service has probably met the wrong project or cluster.
+    pub(super) fn refuse_absence(&self, service: Option<&String>) -> Result<()> {
+        let stack = &self.stack;
+        let message = match service {
+            _ if self.is_dev => return Ok(()),
+            Some(name) => format!("service {name} of stack {stack} is not deployed"),
+            None => format!("no service of this project is deployed in a stack {stack}"),
+        };
+        Err(hinted(
+            message,
+            "`shoal stack ls` lists the stacks, and -p selects one.",
+        ))
+    }
+
+    /// Like `select`, but leaves out the services that are not deployed.
+    pub(super) async fn select_deployed(&mut self, names: &[String]) -> Result<Vec<Service>> {
         let mut services = self.services().await?;
         let declared = self.project.as_mut().and_then(Project::peek);
         let is_active = |name: &str| {

@@ -91,6 +91,8 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
     } else {
         None
     };
+    let is_empty =
+        removed.is_empty() && options.rmi.is_none() && volumes.as_ref().is_none_or(Volumes::is_empty);
     let removal = Removal {
         services: removed.clone(),
         keeps_stack: !kept.is_empty(),
@@ -120,6 +122,9 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: &D
     if let Some(which) = &options.rmi {
         failures.record(remove_images(&destination, &loaded, &removed, which == "all").await);
     }
+    if is_empty && journal::removed("stack").is_empty() && journal::removed("volume").is_empty() {
+        failures.record(destination.refuse_absence(options.services.first()));
+    }
     failures.finish()
 }
 
@@ -132,7 +137,7 @@ async fn choose(
     if options.is_whole() {
         return Ok((all, Vec::new()));
     }
-    let chosen = destination.select(&options.services).await?;
+    let chosen = destination.select_deployed(&options.services).await?;
     let names = BTreeSet::from_iter(chosen.into_iter().map(|service| service.spec.name));
     let declared = destination.project.as_mut().and_then(|project| project.peek());
     let is_orphan = |service: &Service| {

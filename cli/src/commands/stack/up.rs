@@ -11,7 +11,6 @@ use super::{
     compose::{
         containers::{ProjectState, watch_until},
         lifecycle, logs,
-        startup::{self, Goal},
     },
     destination::{Destination, Opening, ProjectArgs},
     watch::{Watcher, tolerate},
@@ -21,13 +20,17 @@ use crate::{
     failure::Exit,
     journal,
     output::note_line,
+    progress::Wait,
     signals::wait_for_signal,
 };
 use anyhow::{Result, ensure};
 use deployment::Deployment;
 use shoal_api::v1;
-use shoal_core::model::{Service, WallTime};
-use std::{collections::BTreeSet, time::Duration};
+use shoal_core::{
+    model::{Service, WallTime},
+    report::verdict::Goal,
+};
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct UpArgs {
@@ -55,7 +58,7 @@ pub(crate) struct UpOptions {
     /// Wait until the services are running and healthy; implies --detach
     #[arg(long)]
     wait: bool,
-    /// Seconds after which --wait fails
+    /// Seconds after which the wait fails; the deploy continues
     #[arg(long, value_name = "SECONDS")]
     wait_timeout: Option<u64>,
     /// Copy changed files into the local containers, or rebuild them, as `develop.watch` specifies
@@ -148,12 +151,10 @@ impl UpOptions {
 
     /// Returns whether the command follows the containers as Compose does, instead of waiting for a rollout to converge.
     fn follows_containers(&self, is_dev: bool) -> bool {
-        let has_limit = self.wait_timeout.is_some();
         (is_dev && self.conventions == Conventions::Compose)
             || self.watch
             || self.aborts()
             || self.is_preparation
-            || has_limit
     }
 
     fn aborts(&self) -> bool {
@@ -187,16 +188,13 @@ pub(super) async fn run_with(client: &Client, project: &ProjectArgs, options: Up
         return Box::pin(attach(&destination, &services, &options)).await;
     }
     if options.follows_containers(is_dev) {
-        let limit = options
-            .wait_timeout
-            .filter(|seconds| *seconds > 0)
-            .map(Duration::from_secs);
-        let goal = if options.wait || !is_dev {
-            Goal::Healthy(limit)
-        } else {
-            Goal::Started
-        };
-        startup::wait(&destination, &services, goal).await?;
+        lifecycle::await_start(
+            &destination,
+            Wait::of(&services, Goal::Started),
+            options.wait,
+            options.wait_timeout,
+        )
+        .await?;
     }
     if options.conventions == Conventions::Shoal || !is_dev {
         urls::print_urls(&destination.connection, &destination.stack, is_dev).await?;
@@ -248,7 +246,7 @@ async fn attach(destination: &Destination, services: &[Service], options: &UpOpt
         let aborted = watch_until(connection, services, |state| Ok(aborting_exit(state, options)));
         tokio::select! {
             code = aborted => return code,
-            started = startup::wait(destination, services, Goal::Started) => started?,
+            started = Wait::of(services, Goal::Started).silently(connection) => started?,
         }
         let examine = |state: &ProjectState| {
             let has_finished = state.services().all(|service| state.has_finished(service));
@@ -325,7 +323,9 @@ async fn watch(mut destination: Destination, options: UpOptions) -> Result<()> {
     let work = async {
         let started = async {
             let services = deploy(&mut destination, &options).await?;
-            startup::wait(&destination, &services, Goal::Started).await?;
+            Wait::of(&services, Goal::Started)
+                .silently(&destination.connection)
+                .await?;
             urls::print_urls(&destination.connection, &stack, true).await
         };
         let mut is_complete = tolerate(started.await)?;
@@ -345,7 +345,9 @@ async fn watch(mut destination: Destination, options: UpOptions) -> Result<()> {
                 options.clone()
             };
             let services = deploy(&mut destination, &options).await?;
-            startup::wait(&destination, &services, Goal::Started).await?;
+            Wait::of(&services, Goal::Started)
+                .silently(&destination.connection)
+                .await?;
             is_complete = true;
             Ok(())
         };

@@ -11,19 +11,16 @@ use crate::{
     response::{is_transient, rpc_error},
     view::usage::REFRESH_INTERVAL,
 };
-use anyhow::{Context, Result};
+use anyhow::Result;
 use futures::{
     StreamExt as _,
     stream::{self, LocalBoxStream},
 };
 use shoal_api::{
     logs::LogReader,
-    v1::{self, logs_request::Of, watch_response::Response},
+    v1::{self, logs_request::Of},
 };
-use shoal_core::{
-    model::ServiceId,
-    store::{Object, StoreView},
-};
+use shoal_core::{model::ServiceId, store::StoreView};
 use std::time::Duration;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -183,7 +180,7 @@ async fn mirror(
 ) -> Result<()> {
     let mut view = StoreView::default();
     while let Ok(Some(response)) = responses.message().await {
-        if apply(&mut view, response)? {
+        if crate::progress::mirror(&mut view, response)? {
             updates
                 .send(Update::Cluster {
                     view: Box::new(view.clone()),
@@ -193,36 +190,4 @@ async fn mirror(
         }
     }
     Ok(())
-}
-
-/// Applies a response, and returns whether the view is complete.
-fn apply(view: &mut StoreView, response: v1::WatchResponse) -> Result<bool> {
-    let is_complete = matches!(
-        response.response,
-        Some(Response::SnapshotEnd(_) | Response::Events(_))
-    );
-    match response.response {
-        Some(Response::Resync(_)) => *view = StoreView::default(),
-        Some(Response::Snapshot(batch)) => {
-            for object in batch.objects {
-                view.put(object.try_into()?);
-            }
-        }
-        Some(Response::Events(batch)) => {
-            for event in batch.events {
-                let kind = event.kind();
-                let object = Object::try_from(
-                    event
-                        .object
-                        .context("the manager sent an event without its object")?,
-                )?;
-                match kind {
-                    v1::EventKind::Removed => drop(view.delete(&object.key())),
-                    _ => view.put(object),
-                }
-            }
-        }
-        Some(Response::SnapshotEnd(_)) | None => {}
-    }
-    Ok(is_complete)
 }

@@ -6,13 +6,17 @@ use crate::{
     connect::Connection,
     failure::{Failures, hinted},
     output::{note_line, one_line, print},
+    progress::Wait,
     response::{is_transient, rpc_error},
     view::backup::{operation_result, operation_status, operation_subject},
 };
 use anyhow::{Context as _, Result, anyhow};
 use shoal_api::v1;
-use shoal_core::model::{OperationKind, OperationStep, VolumeOperation};
-use std::time::Duration;
+use shoal_core::{
+    model::{OperationKind, OperationStep, VolumeOperation},
+    report::verdict::Goal,
+};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// How long to try reaching a leader before leaving the operation to itself.
@@ -22,7 +26,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// The interval between lines that show only further progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Prints the result of each operation. Fails if one of them does, or could not be started.
+/// Prints the result of each operation. Fails if one of them does or could not be started, or if a service does not run
+/// on the data that was restored or moved.
 pub(crate) async fn follow(client: &Client, started: v1::StartedOperations) -> Result<()> {
     for warning in &started.warnings {
         crate::journal::warn(warning);
@@ -30,8 +35,16 @@ pub(crate) async fn follow(client: &Client, started: v1::StartedOperations) -> R
     let mut failures = Failures::default();
     // Ask for all at once, since the results of finished operations expire.
     let results = futures::future::join_all(started.ids.iter().map(|id| follow_one(client, id))).await;
-    for result in results {
-        failures.record(result);
+    let services = BTreeSet::from_iter(
+        results
+            .into_iter()
+            .filter_map(|result| failures.record(result))
+            .flatten(),
+    );
+    if !services.is_empty() {
+        let wait = Wait::of_ids(&Vec::from_iter(services), Goal::Resumed)?;
+        let resumed = wait.follow(&client.connect().await?).await;
+        failures.record(resumed.context("the data is in place, but its service does not run"));
     }
     for (name, node) in &started.mirrors {
         failures.record(super::mirror::follow_move(&client.connect().await?, name, node).await);
@@ -42,7 +55,8 @@ pub(crate) async fn follow(client: &Client, started: v1::StartedOperations) -> R
     failures.finish()
 }
 
-async fn follow_one(client: &Client, id: &str) -> Result<()> {
+/// Returns the IDs of the services that should now run on the operation's volumes.
+async fn follow_one(client: &Client, id: &str) -> Result<Vec<String>> {
     let mut connection = None;
     let mut shown = (OperationStep::Copying, Instant::now());
     loop {
@@ -57,7 +71,8 @@ async fn follow_one(client: &Client, id: &str) -> Result<()> {
                 if !operation.error.is_empty() {
                     crate::journal::warn(&operation.error);
                 }
-                return print(&operation_result(&operation, &response.hostname, now()));
+                print(&operation_result(&operation, &response.hostname, now()))?;
+                return Ok(response.services);
             }
             OperationStep::Failed => return Err(failure(&operation, &response.hostname)),
             step if step != shown.0 || shown.1.elapsed() >= PROGRESS_INTERVAL => {

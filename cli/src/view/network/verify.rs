@@ -168,6 +168,7 @@ mod tests {
                 reason: None,
                 oom_kills: 0,
                 has_anonymous_volumes: false,
+                listening: Default::default(),
             },
             not_before: None,
             network_container: None,
@@ -177,6 +178,7 @@ mod tests {
             stop: Default::default(),
             run: 0,
             dismissed: false,
+            is_provisional: false,
         };
         Summary {
             task,

@@ -1,6 +1,6 @@
 //! Recognises the files of database servers, which tolerate only one writer.
 
-use super::identity;
+use super::{identity, writers::writable_mounts};
 use crate::{
     model::{ContainerSpec, Mount, MountSource, Service},
     store::StoreView,
@@ -59,24 +59,36 @@ pub fn is_marker(file_name: &str) -> bool {
 /// Returns whether a one-off run starts a server, and not a tool such as `psql`: it names one, or has its service's own command.
 pub(crate) fn starts_server(view: &StoreView, run: &Service) -> bool {
     let own = &run.spec.task.container;
-    let first = own.command.iter().chain(&own.args).flatten().next();
-    if first.is_some_and(|program| SERVERS.contains(&program.rsplit('/').next().unwrap_or_default())) {
+    if names_server(own) {
         return true;
     }
-    // The entrypoints of the official images put the server's program before leading options.
-    let has_only_options = own
-        .args
-        .iter()
-        .flatten()
-        .take(1)
-        .all(|word| word.starts_with('-'));
     let is_same = |origin: &ContainerSpec| {
-        own.command == origin.command && (own.args == origin.args || has_only_options)
+        own.command == origin.command && (own.args == origin.args || has_only_options(own))
     };
     let origin = run.spec.lifecycle.run_of.as_ref();
     origin
         .and_then(|name| view.service_by_name(name))
         .is_some_and(|origin| !origin.spec.mode.is_job() && is_same(&origin.spec.task.container))
+}
+
+/// Returns whether the container runs a database server: it names one, or runs its image's own program on a database's files.
+pub(crate) fn is_server(view: &StoreView, container: &ContainerSpec) -> bool {
+    let has_files = || {
+        let mut mounts = writable_mounts(container);
+        mounts.any(|(data, mount)| folder(view, data).is_some_and(|folder| reaches(mount, folder)))
+    };
+    (names_server(container) || (container.command.is_none() && has_only_options(container))) && has_files()
+}
+
+fn names_server(container: &ContainerSpec) -> bool {
+    let first = container.command.iter().chain(&container.args).flatten().next();
+    first.is_some_and(|program| SERVERS.contains(&program.rsplit('/').next().unwrap_or_default()))
+}
+
+/// Returns whether the arguments name no program. The entrypoints of the official images then add that of the server.
+fn has_only_options(container: &ContainerSpec) -> bool {
+    let mut first = container.args.iter().flatten().take(1);
+    first.all(|word| word.starts_with('-'))
 }
 
 /// Returns the folder of a database within the data, if any node has found one.

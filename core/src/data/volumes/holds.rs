@@ -7,13 +7,16 @@ use super::{DataLocation, anonymous, identity, names, placement::DataWait};
 use crate::{
     data::mirror::{self, placement},
     model::{
-        ClusterVolume, DataName, Node, NodeId, NodeState, ServiceId, Slot, StaleCopy, StaleReason, Task,
-        TaskSpec, VolumeOperation,
+        ClusterVolume, DataName, Node, NodeId, NodeState, OperationStep, Service, ServiceId, Slot, StaleCopy,
+        StaleReason, Task, TaskSpec, VolumeOperation,
     },
-    plan::orchestrator::tasks::{is_live, is_stopped},
+    plan::{
+        one_offs,
+        orchestrator::tasks::{is_live, is_stopped},
+    },
     store::StoreView,
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Returns whether an operation forbids the slot to run on the node.
 pub(crate) fn is_held(view: &StoreView, owner: (&ServiceId, &Slot), node: &NodeId, spec: &TaskSpec) -> bool {
@@ -64,6 +67,28 @@ pub fn incoming_tasks<'a>(view: &'a StoreView, node: &'a NodeId) -> impl Iterato
         let tasks = sources.flat_map(|source| view.tasks_on_node(source));
         tasks.filter(|task| is_live(task) && uses(view, operation, task))
     })
+}
+
+/// Returns the services that should run on the volumes which the operation has installed. Their one-off tasks do not run again.
+pub fn resumed_services(view: &StoreView, operation: &VolumeOperation) -> BTreeSet<ServiceId> {
+    if !operation.kind.installs() || operation.step != OperationStep::Completed {
+        return BTreeSet::new();
+    }
+    let has_data = |service: &&Arc<Service>| {
+        let is_user = |task: &Arc<Task>| {
+            let place = (&operation.node, &service.spec.task);
+            used_volume(view, operation, (&service.id, &task.slot), place).is_some()
+        };
+        view.tasks_of_service(&service.id).any(is_user)
+    };
+    let keeps_running = |service: &&Arc<Service>| {
+        service.spec.own.is_none()
+            && service.removal.is_none()
+            && !service.spec.mode.is_job()
+            && !one_offs::is_one_off(view, service)
+    };
+    let services = view.services().filter(keeps_running).filter(has_data);
+    services.map(|service| service.id.clone()).collect()
 }
 
 /// Describes why a task that no data ties to a node must wait for the cluster's records.

@@ -36,7 +36,7 @@ pub struct ContainerLifecycle {
     pub ephemeral: BTreeSet<String>,
 }
 
-/// A stop or restart that a user has requested, and that waits for those of other services.
+/// A stop, restart or rollback that waits for those of other services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingChange {
     pub action: PendingAction,
@@ -53,6 +53,8 @@ pub enum PendingAction {
     Restart,
     /// Replaces the tasks in a rolling update.
     Roll,
+    /// Returns to the previous release, because another service of the present one has failed.
+    RollBack,
 }
 
 impl PendingAction {
@@ -60,6 +62,7 @@ impl PendingAction {
         match self {
             Self::Stop => "stop",
             Self::Restart | Self::Roll => "restart",
+            Self::RollBack => "rollback",
         }
     }
 }

@@ -33,8 +33,8 @@ pub struct Service {
     /// Whether tasks of the current revision still wait for `spec.depends_on`. Once cleared, it stays cleared
     /// even if a dependency fails later.
     pub awaits_dependencies: bool,
-    /// The revision that a rollback returns to: the last earlier one that ran or, after a user's rollback,
-    /// the one that it replaced.
+    /// The revision that the update's own rollback returns to: the last earlier one that ran or, after a user's
+    /// rollback, the one that it replaced.
     pub previous_revision: Option<u64>,
     /// The node that holds each replica's named volumes, by replica number. The replica's later tasks are
     /// placed there.
@@ -48,6 +48,8 @@ pub struct Service {
     pub automation: AutomationStatus,
     #[serde(default)]
     pub pending: Option<crate::model::PendingChange>,
+    #[serde(default)]
+    pub release: crate::model::ReleaseStatus,
 }
 
 impl Service {
@@ -61,6 +63,12 @@ impl Service {
     /// Returns whether a user has stopped the service, so that it gets no tasks.
     pub fn is_stopped(&self) -> bool {
         self.spec.lifecycle.stopped_replicas.is_some()
+    }
+
+    /// Returns whether the service waits for its turn to be rolled back with its release.
+    pub fn awaits_rollback(&self) -> bool {
+        let action = self.pending.as_ref().map(|change| change.action);
+        action == Some(crate::model::PendingAction::RollBack)
     }
 
     /// Returns who began the rollback by which the service has reached its revision, if there was one.

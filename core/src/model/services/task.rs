@@ -10,13 +10,14 @@ use crate::model::{
     WaitCause, WaitCode, WallTime,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     pub id: TaskId,
     pub meta: Meta,
     pub service: ServiceId,
-    /// The revision's number within the service.
+    /// The revision's number within the service. A running task moves to a revision that has the same container.
     pub revision: u64,
     pub slot: Slot,
     /// Set once, by the scheduler. A global service's task is created with it.
@@ -49,6 +50,10 @@ pub struct Task {
     /// neither this task nor an earlier one satisfies a dependency.
     #[serde(default)]
     pub dismissed: bool,
+    /// Set if the task got its node while its predecessor still held the host ports, reservations or address that it needs.
+    /// Until it may start, the node only fetches its image and files.
+    #[serde(default)]
+    pub is_provisional: bool,
 }
 
 impl Task {
@@ -192,6 +197,9 @@ pub struct TaskStatus {
     /// Whether the container has anonymous volumes that its replica keeps. Its image may declare them.
     #[serde(default)]
     pub has_anonymous_volumes: bool,
+    /// Whether the process listens, for each TCP port to which a route or a published port leads. A node of 0.4 reports none.
+    #[serde(default)]
+    pub listening: BTreeMap<u16, bool>,
 }
 
 impl TaskStatus {

@@ -77,6 +77,9 @@ pub struct PayloadVersion {
     /// Set for a generated secret that data depends on.
     #[serde(default)]
     pub kept: Option<KeptSecret>,
+    /// Whether a user has set this content of a secret by its name, and not with a deploy. Rollbacks keep it.
+    #[serde(default)]
+    pub is_rotation: bool,
 }
 
 /// The reason why the managers keep a version of a generated secret, even after it was replaced or removed.

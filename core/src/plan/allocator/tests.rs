@@ -94,6 +94,7 @@ fn service(ids: &mut IdGen) -> Service {
     let id = ServiceId::mint(ids);
     Service {
         pending: None,
+        release: Default::default(),
         spec: ServiceSpec {
             name: id.to_string(),
             labels: Labels::new(),

@@ -8,13 +8,17 @@ use super::{is_awaited, is_complete, transitive};
 use crate::{
     data::volumes::{self, identity, writers::writable_mounts},
     model::{Completion, Node, Revision, Service, Slot, UsedData, templates},
+    plan::one_offs,
     store::StoreView,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns whether the service has run to its end, with at least one task.
 pub(crate) fn has_completed(view: &StoreView, service: &Service) -> bool {
-    !service.is_scheduled() && service.spec.mode.replicas() != Some(0) && is_complete(view, service)
+    !service.is_scheduled()
+        && service.spec.mode.replicas() != Some(0)
+        && is_complete(view, service)
+        && !one_offs::is_server(view, service)
 }
 
 /// Returns the data that the service's tasks can change. If neither it nor a dependency mounts any, it may reach any service

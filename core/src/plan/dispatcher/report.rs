@@ -13,6 +13,9 @@ use crate::{
 /// in memory; the full text is in the task's log.
 const MAX_TEXT_CHARS: usize = 1024;
 
+/// Maximum number of ports for which a task's status shows whether it listens. A range of published ports can have thousands.
+pub const MAX_PORTS: usize = 64;
+
 /// The latest status of a task, as reported by its worker. `status.at` and `status.started` are ignored:
 /// managers set them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,12 +27,15 @@ pub struct TaskReport {
 }
 
 impl TaskReport {
-    /// Truncates all strings. Call it before queueing a report, because the sending node is untrusted.
+    /// Truncates all strings and lists. Call it before queueing a report, because the sending node is untrusted.
     #[must_use]
     pub fn truncated(mut self) -> Self {
         truncate(&mut self.status.message);
         self.status.error.iter_mut().for_each(truncate);
         self.status.container.iter_mut().for_each(truncate);
+        while self.status.listening.len() > MAX_PORTS {
+            self.status.listening.pop_last();
+        }
         self.wait.iter_mut().for_each(|wait| truncate(&mut wait.detail));
         self
     }

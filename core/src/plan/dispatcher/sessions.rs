@@ -50,6 +50,7 @@ struct Session {
 /// The parts of a task whose changes must be sent to its worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SentTask {
+    revision: u64,
     desired: DesiredState,
     is_disconnected: bool,
     not_before: Option<Timestamp>,
@@ -78,6 +79,7 @@ impl SentTask {
             writer_limits: WriterLimits::of(view, service, task),
             default_pids_limit: view.default_pids_limit(),
             format: view.version(),
+            revision: task.revision,
             desired: task.desired,
             is_disconnected: task.is_disconnected(),
             not_before: task.not_before,

@@ -60,6 +60,7 @@ impl World {
             stop: Default::default(),
             run: 0,
             dismissed: false,
+            is_provisional: false,
         };
         let mut world = Self {
             store: Store::new(),
@@ -112,6 +113,7 @@ fn status(state: TaskState, attempt: u32) -> TaskStatus {
         reason: None,
         oom_kills: 0,
         has_anonymous_volumes: false,
+        listening: Default::default(),
     }
 }
 

@@ -1,17 +1,19 @@
 //! Jobs: services whose tasks run to completion, with one slot per completion.
 //!
-//! Without a schedule, each revision is one run of the job; with one, `job_runs` decides. A new run stops the
-//! previous run's tasks at once and starts every slot again. The slot orchestrator restarts failed tasks.
+//! Without a schedule, each revision is one run of the job; with one, `job_runs` decides. A new run starts every
+//! slot again. It stops the previous run's tasks at once, unless a stack's job lets them finish. The slot orchestrator
+//! restarts failed tasks.
 
 use super::{
     census::set_member,
+    eviction::eviction_reason,
     replicated::free_numbers,
     slot::{SlotState, state_of},
     tasks::{InheritedState, create, is_live, is_stopping, slot_tasks, stop},
 };
 use crate::{
     model::{DesiredState, Mode, Service, Slot, Task},
-    plan::draft::Draft,
+    plan::{draft::Draft, one_offs},
     store::StoreView,
 };
 use std::{collections::BTreeSet, sync::Arc};
@@ -59,7 +61,10 @@ pub(crate) fn end_earlier_runs(draft: &mut Draft<'_>, service: &Service, slot: &
     }
     for task in slot_tasks(draft.view(), service, slot) {
         if is_live(&task) && !in_current_run(service, &task) {
-            stop(draft, &task, DesiredState::Shutdown, "the job runs again");
+            let view = draft.view();
+            if !one_offs::runs_to_end(view, service, &task) || eviction_reason(view, &task).is_some() {
+                stop(draft, &task, DesiredState::Shutdown, "the job runs again");
+            }
         } else if is_live(&task) && task.run > 0 && is_between_runs(service) {
             stop(
                 draft,

@@ -1,6 +1,6 @@
 //! Reconciles one slot of a service: restarts, evictions, promotion to running, and task history.
 //!
-//! A slot has one live task (one that should run), or two while a start-first update or drain replaces it. A
+//! A slot has one live task (one that should run), or two during a `handover`. A
 //! task is "held" while its desired state is `ready`: it is prepared but not started.
 //!
 //! - If the live task exits, the restart policy may create the next one, which is held until its delay has
@@ -12,26 +12,26 @@
 use super::{
     adoption, drain,
     eviction::{Eviction, eviction_reason},
-    global, job, sharing, standalone,
+    global, handover, job, sharing, standalone,
     tasks::{
-        InheritedState, attach, awaits_dependencies, create, is_live, is_stopping, lacks_address, slot_tasks,
-        stop,
+        InheritedState, attach, attach_provisional, awaits_dependencies, create, is_live, is_stopping,
+        lacks_address, slot_tasks, stop,
     },
 };
 use crate::{
     data::volumes,
     model::{
         DesiredState, RestartCondition, RestartHistory, RestartPolicy, Service, Slot, Task, TaskState,
-        Timestamp, UpdateOrder, UpdateState, WaitCode,
+        Timestamp, UpdateState, WaitCode,
     },
     plan::{
         allocator::AddressesExhausted,
         canary,
         dependencies::recovery,
         draft::Draft,
-        reaper,
+        one_offs, reaper,
         restart::{self, RestartDecision},
-        updater, waiting,
+        waiting,
     },
     store::StoreView,
 };
@@ -92,11 +92,7 @@ pub(crate) fn reconcile(
     waits.wake_at(adoption::reconcile(draft, service, slot));
     let tasks = job::current_run_tasks(draft.view(), service, slot);
     if let Some(current) = current_task(service, &tasks) {
-        for other in tasks.iter().filter(|task| is_live(task) && task.id != current.id) {
-            if !keeps_running(draft, service, (other, current), &mut waits) {
-                stop(draft, other, DesiredState::Shutdown, "another task has its slot");
-            }
-        }
+        waits.wake_at(handover::stop_predecessors(draft, service, current, &tasks));
         reconcile_live(draft, service, current, awaited, &mut waits);
         if sees_abandoned_files(draft.view(), service, current) {
             create(
@@ -164,38 +160,6 @@ pub(crate) fn current_task<'a>(service: &Service, tasks: &'a [Arc<Task>]) -> Opt
         .or_else(|| live().next())
 }
 
-/// Returns whether the old task keeps running next to its replacement for now. With start-first, it runs
-/// until the new task runs. With stop-first, it runs until the new task has a node, unless the updater has
-/// already stopped it.
-fn keeps_running(
-    draft: &Draft<'_>,
-    service: &Service,
-    (old, new): (&Task, &Task),
-    waits: &mut SlotWaits,
-) -> bool {
-    if old.status.state != TaskState::Running || new.status.state == TaskState::Running {
-        return false;
-    }
-    if eviction_reason(draft.view(), old).is_some_and(|it| it != Eviction::NodeUnhealthy) {
-        let until = drain::planned_eviction(draft.view(), service, old)
-            .and_then(|_| drain::awaited_until(new, draft.now));
-        waits.wake_at(until);
-        if until.is_none() {
-            return false;
-        }
-    }
-    starts_first(service, old, new.revision) || new.is_unassigned()
-}
-
-/// Returns whether a task of `revision` starts before the old task stops.
-pub(super) fn starts_first(service: &Service, old: &Task, revision: u64) -> bool {
-    let config = match &service.update {
-        Some(update) if old.revision != revision => updater::config(service, update),
-        Some(_) | None => &service.spec.update,
-    };
-    config.order == UpdateOrder::StartFirst
-}
-
 /// Returns whether an update or rollback is in progress.
 pub(crate) fn is_updating(service: &Service) -> bool {
     let state = service.update.as_ref().map(|update| update.state);
@@ -211,9 +175,19 @@ pub(crate) fn slot_state(view: &StoreView, service: &Service, slot: &Slot) -> Sl
 /// Returns whether the slot's task of the current revision has ended without success, and is not restarted.
 pub(crate) fn has_failed(view: &StoreView, service: &Service, slot: &Slot) -> bool {
     let tasks = job::current_run_tasks(view, service, slot);
-    let last = tasks.last().filter(|task| task.revision == service.revision);
-    state_of(view, tasks.iter()) == SlotState::Ended
-        && last.is_some_and(|task| task.status.state != TaskState::Complete)
+    final_failure(view, service, &tasks).is_some()
+}
+
+/// Returns the task for which [`has_failed`] holds. Its predecessor may still run. `tasks` are the slot's, oldest first.
+pub(crate) fn final_failure<'a>(
+    view: &StoreView,
+    service: &Service,
+    tasks: &'a [Arc<Task>],
+) -> Option<&'a Arc<Task>> {
+    let last = tasks.last().filter(|task| task.revision == service.revision)?;
+    let own = tasks.iter().filter(|task| task.revision == service.revision);
+    let has_succeeded = || last.status.state == TaskState::Complete && !one_offs::is_server(view, service);
+    (state_of(view, own) == SlotState::Ended && !has_succeeded()).then_some(last)
 }
 
 /// Returns a slot's state given its tasks, oldest first.
@@ -396,12 +370,16 @@ fn promote(
             dependency.get_or_insert(wait.detail);
         }
         let old_runs = slot.iter().filter(|other| other.id != task.id).any(|other| {
-            is_stopping(view, other) || (is_live(other) && !starts_first(service, other, task.revision))
+            is_stopping(view, other) || (is_live(other) && !handover::overlaps(view, service, other, task))
         });
         // A scheduled run is held until its node answers, so that a silent node cannot have started it.
         let awaits_node = service.is_scheduled() && task.status.state < TaskState::Ready;
         if delayed.is_none() && !awaits_node && !old_runs && dependency.is_none() {
-            next.desired = DesiredState::Running;
+            if attach_provisional(draft, service, &mut next) {
+                next.desired = DesiredState::Running;
+            } else {
+                waits.wake_at(Some(draft.now.after(POLL_INTERVAL)));
+            }
         }
     }
     // Once the task may start, only its node knows what it waits for.
@@ -434,6 +412,13 @@ fn policy(view: &StoreView, task: &Task) -> RestartPolicy {
     let is_job = service.is_some_and(|service| service.spec.mode.is_job());
     if is_job && policy.condition == RestartCondition::Any {
         policy.condition = RestartCondition::OnFailure;
+    }
+    // The default of `up` lets a service finish, which a server cannot do.
+    if task.status.state == TaskState::Complete
+        && service
+            .is_some_and(|service| service.spec.lifecycle.finishes && one_offs::is_server(view, service))
+    {
+        policy.condition = RestartCondition::Any;
     }
     policy
 }

@@ -3,7 +3,7 @@
 //! A new task keeps the desired state `ready` while an older task of its slot may still be running, so that a
 //! slot does not run two containers at once.
 
-use super::{sharing, slot};
+use super::{handover, sharing};
 use crate::{
     model::{
         DesiredState, GenericResources, Meta, Node, NodeId, NodeState, RestartHistory, Service, Slot,
@@ -14,7 +14,7 @@ use crate::{
         canary,
         dependencies::recovery,
         draft::Draft,
-        node_health, waiting,
+        node_health, upgrade, waiting,
     },
     store::StoreView,
 };
@@ -110,7 +110,8 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
     let before = slot_tasks(draft.view(), service, slot);
     let revision = inherited.revision.or(canary::stable_revision(service, slot));
     let revision = revision.unwrap_or(service.revision);
-    let stops_first = |old: &Arc<Task>| is_live(old) && !slot::starts_first(service, old, revision);
+    let stops_first =
+        |old: &Arc<Task>| is_live(old) && !handover::starts_first(draft.view(), service, old, revision);
     let held = before.iter().any(stops_first)
         || service.is_scheduled()
         || before.iter().any(|task| is_stopping(draft.view(), task))
@@ -152,6 +153,7 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
             reason: None,
             oom_kills: 0,
             has_anonymous_volumes: false,
+            listening: Default::default(),
         },
         attachments: Vec::new(),
         generic: GenericResources::new(),
@@ -167,6 +169,7 @@ pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, inhe
             0
         },
         dismissed: false,
+        is_provisional: false,
     };
     if attach(draft, &mut task).is_none() {
         sharing::assign_shared_container(draft, &mut task);
@@ -181,7 +184,8 @@ pub(crate) fn lacks_address(task: &Task) -> bool {
 }
 
 /// Allocates a new task's addresses. If a network is full, the task waits and the first such network is
-/// returned. The task also waits while an older task holds one of its static addresses.
+/// returned. The task also waits while another task holds one of its static addresses. If that is its running predecessor,
+/// it is scheduled without addresses instead.
 pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<AddressesExhausted> {
     let revision = draft.view().revision(&task.revision_key()).cloned();
     let networks = revision.as_ref().map_or(&[][..], |revision| &revision.networks);
@@ -190,6 +194,17 @@ pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<Addresses
         .as_ref()
         .map_or(&[][..], |service| &service.endpoint.reserved);
     if let Some((attachment, other)) = reserved::occupant(draft.view(), reserved, &task.id) {
+        let is_predecessor =
+            |old: &Arc<Task>| is_live(old) && old.service == task.service && old.slot == task.slot;
+        let view = draft.view();
+        let mut nodes = view.nodes().filter(|node| node.is_active());
+        if view.task(other).is_some_and(is_predecessor)
+            && nodes.all(|node| upgrade::supports_releases(view, node))
+        {
+            task.is_provisional = true;
+            task.wait = Some(waiting::wait(task, WaitCode::Unscheduled, "", draft.now));
+            return None;
+        }
         let addresses = attachment.addresses.iter().map(|address| address.to_string());
         let addresses = addresses.collect::<Vec<_>>().join(", ");
         let detail = format!("waits for the end of task {other}, which has its address {addresses}");
@@ -214,6 +229,23 @@ pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<Addresses
             Some(exhausted)
         }
     }
+}
+
+/// Gives a provisional task the addresses that its predecessor has released. Returns whether the task has its addresses.
+pub(super) fn attach_provisional(draft: &mut Draft<'_>, service: &Service, task: &mut Task) -> bool {
+    if !task.is_provisional || !task.attachments.is_empty() {
+        return true;
+    }
+    let reserved = &service.endpoint.reserved;
+    let revision = draft.view().revision(&task.revision_key()).cloned();
+    let networks = revision.as_ref().map_or(&[][..], |revision| &revision.networks);
+    if reserved::occupant(draft.view(), reserved, &task.id).is_some() {
+        return false;
+    }
+    let allocated = draft.allocate_addresses(networks, reserved);
+    allocated
+        .map(|attachments| task.attachments = attachments)
+        .is_ok()
 }
 
 fn no_address_detail(view: &StoreView, exhausted: &AddressesExhausted) -> String {

@@ -31,6 +31,7 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> T
             reason: None,
             oom_kills: 0,
             has_anonymous_volumes: false,
+            listening: Default::default(),
         },
         not_before: None,
         network_container: None,
@@ -40,6 +41,7 @@ fn ended(state: TaskState, started: u64, at: u64, restarts: RestartHistory) -> T
         stop: Default::default(),
         run: 0,
         dismissed: false,
+        is_provisional: false,
     }
 }
 

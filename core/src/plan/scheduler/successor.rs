@@ -1,11 +1,13 @@
-//! Places a task that replaces a running one, as in a start-first update.
+//! Places a task that replaces a running one.
 //!
 //! The predecessor counts neither for the spread nor against the limit of replicas per node. Host ports and reservations
-//! cannot be shared, so a predecessor that holds them is stopped first if no other node has room.
+//! cannot be shared. If no other node has room, the task gets its predecessor's node provisionally, and starts after that
+//! has stopped.
 
 use super::{
     Requirements, Scheduler, assign,
     filter::{self, Filter},
+    generic,
     rank::NodeSelector,
     table::NodeInfo,
 };
@@ -15,6 +17,7 @@ use crate::{
     plan::{
         draft::Draft,
         orchestrator::tasks::{is_live, is_stopping, stop},
+        upgrade,
     },
     store::StoreView,
 };
@@ -73,6 +76,20 @@ impl Scheduler {
             self.forget(&task);
             let generic = self.place(&node, requirements);
             assign(draft, &task, node, generic);
+            return true;
+        }
+        if upgrade::supports_releases(view, &entry.node) {
+            let mut free = without_old.free_generic;
+            let generic = generic::take(&mut free, &requirements.generic);
+            let provisional = Task {
+                desired: DesiredState::Ready,
+                is_provisional: true,
+                ..Task::clone(&task)
+            };
+            self.forget(&task);
+            assign(draft, &provisional, node.clone(), generic);
+            self.table.refresh(draft.view(), &node, draft.now);
+            self.stale.insert(node);
             return true;
         }
         if !predecessor_stopping(view, &task) {

@@ -3,10 +3,7 @@
 //!
 //! The totals are adjusted slot by slot, so one report costs the same in a service of any size.
 
-use super::{
-    image_probe::ImageProbe,
-    stage::{SlotProgress, Stage, Urgency, is_pinned_to_unschedulable_nodes},
-};
+use super::stage::{SlotProgress, Stage, Urgency, is_pinned_to_unschedulable_nodes};
 use crate::{
     model::{FailureAction, NodeId, RevisionKey, Service, Slot, Task, TaskId, Timestamp, UpdateConfig},
     plan::{
@@ -40,7 +37,8 @@ pub(crate) struct UpdateProgress {
     occupied: usize,
     in_progress: usize,
     idle_before: usize,
-    image_probe: ImageProbe,
+    /// The new tasks that do not listen on the ports of their routes yet, by their deadlines.
+    opening: BTreeSet<(Timestamp, TaskId)>,
 }
 
 impl UpdateProgress {
@@ -74,8 +72,15 @@ impl UpdateProgress {
         self.blocking_nodes.keys()
     }
 
-    pub(super) fn image_probe(&self) -> &ImageProbe {
-        &self.image_probe
+    /// Returns when the next new task that does not listen counts as failed.
+    pub(super) fn next_listening_deadline(&self, now: Timestamp) -> Option<Timestamp> {
+        self.opening.iter().map(|(at, _)| *at).find(|at| *at > now)
+    }
+
+    /// Returns the new tasks that have not listened by their deadlines.
+    fn overdue(&self, now: Timestamp) -> impl Iterator<Item = &TaskId> {
+        let overdue = self.opening.iter().take_while(move |(at, _)| *at <= now);
+        overdue.map(|(_, task)| task)
     }
 
     pub(super) fn has_replaced_any(&self) -> bool {
@@ -94,7 +99,12 @@ impl UpdateProgress {
     /// Slots whose new task found no node normally count as in progress, which stalls the update. As many of them
     /// are skipped as had no running task before the update, but only if a new task needs no more room than an old
     /// one.
-    pub(super) fn in_progress_and_skipped(&self, view: &StoreView, service: &Service) -> (usize, usize) {
+    pub(super) fn in_progress_and_skipped(
+        &self,
+        view: &StoreView,
+        service: &Service,
+        now: Timestamp,
+    ) -> (usize, usize) {
         let mut skipped = self.skipped;
         let mut unplaced = self.unplaced;
         let mut idle_before = self.idle_before;
@@ -113,16 +123,22 @@ impl UpdateProgress {
         if excused > 0 && !self.needs_no_more_room(view, service) {
             excused = 0;
         }
-        (self.in_progress + unplaced - excused, skipped + excused)
+        let opening = self.opening.len() - self.overdue(now).count();
+        (self.in_progress + opening + unplaced - excused, skipped + excused)
     }
 
     /// Returns a failed task if the failure ratio is exceeded and the failure action is not `continue`.
-    pub(super) fn too_many_failures(&self, config: &UpdateConfig) -> Option<&TaskId> {
+    pub(super) fn too_many_failures(&self, config: &UpdateConfig, now: Timestamp) -> Option<&TaskId> {
         let ratio = u64::from(config.max_failure_ratio_permille);
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
-        let too_many = count(self.failed.len()) * 1000 > ratio * count(self.occupied);
+        let too_many =
+            count(self.failed.len() + self.overdue(now).count()) * 1000 > ratio * count(self.occupied);
         let acts = config.failure_action != FailureAction::Continue;
-        let (_, task) = self.failed.last()?;
+        let task = self
+            .failed
+            .last()
+            .map(|(_, task)| task)
+            .or_else(|| self.overdue(now).next())?;
         (too_many && acts).then_some(task)
     }
 
@@ -155,9 +171,6 @@ impl UpdateProgress {
         if let Some(task) = &progress.failed {
             set_member(&mut self.failed, (slot.clone(), task.clone()), is_added);
         }
-        if let Some(role) = &progress.probe {
-            self.image_probe.account(slot, role, is_added);
-        }
         match &progress.stage {
             Stage::Old {
                 urgency,
@@ -181,6 +194,7 @@ impl UpdateProgress {
             }
             Stage::Unplaced => adjust(&mut self.unplaced, is_added),
             Stage::InProgress => adjust(&mut self.in_progress, is_added),
+            Stage::Opening { task, until } => set_member(&mut self.opening, (*until, task.clone()), is_added),
             Stage::Replaced(until) => set_member(&mut self.delay_ends, (*until, slot.clone()), is_added),
             Stage::Vacant | Stage::Unaffected => {}
         }

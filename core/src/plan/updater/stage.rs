@@ -2,14 +2,13 @@
 //!
 //! Only the tasks created after the slot's last task of another revision count as new.
 
-use super::image_probe::ProbeRole;
 use crate::{
     data::volumes,
     model::{
-        DesiredState, NodeId, RestartCondition, Service, Slot, Task, TaskId, TaskState, Timestamp,
-        UpdateConfig, UpdateStatus,
+        DesiredState, NodeId, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateConfig, UpdateStatus,
     },
     plan::{
+        listeners, one_offs,
         orchestrator::{
             global,
             slot::{SlotState, current_task, is_desired, state_of},
@@ -32,7 +31,6 @@ pub(super) struct SlotProgress {
     pub(super) failed: Option<TaskId>,
     /// Whether the slot is updated and had no running task when the update began.
     pub(super) was_idle: bool,
-    pub(super) probe: Option<ProbeRole>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -58,6 +56,8 @@ pub(super) enum Stage {
     Unplaced,
     /// The new task has neither run nor failed yet.
     InProgress,
+    /// The new task runs, but does not listen on the port of a route. It counts as failed from `until` on.
+    Opening { task: TaskId, until: Timestamp },
     /// The slot was replaced, and its update delay ends at this time.
     Replaced(Timestamp),
     /// The update does not wait for the slot.
@@ -84,9 +84,10 @@ impl SlotProgress {
             SlotState::Vacant => (Stage::Vacant, false),
             SlotState::Live | SlotState::Ended => stage(view, service, update, tasks),
         };
-        let failed = tasks.iter().find(|task| counts_as_failure(service, update, task));
+        let failed = tasks
+            .iter()
+            .find(|task| counts_as_failure(view, service, update, task));
         Self {
-            probe: ProbeRole::of(service, update.0, &stage, tasks),
             stage,
             failed: failed.map(|task| task.id.clone()),
             was_idle,
@@ -121,7 +122,14 @@ fn stage(
         let stopped_since = old.status.state.is_terminal() && old.status.at >= update.since;
         old.status.started.is_some() && (stopped_since || !is_stopped(view, old))
     });
-    let stage = if let Some(at) = new.iter().find_map(settled_at) {
+    let is_started_by_update = newest.status.started.is_some_and(|at| at >= update.since);
+    let is_opening = is_live(newest) && listeners::closed_port(service, newest).is_some();
+    let stage = if is_opening && (is_started_by_update || newest.slot.is_canary()) {
+        Stage::Opening {
+            task: newest.id.clone(),
+            until: listeners::deadline(service, newest),
+        }
+    } else if let Some(at) = new.iter().find_map(settled_at) {
         replaced.map_or(Stage::Unaffected, |_| Stage::Replaced(at.after(config.delay)))
     } else if is_unplaceable(newest) {
         let kept = slot
@@ -187,6 +195,7 @@ fn settled_at(task: &Arc<Task>) -> Option<Timestamp> {
 /// Returns whether this update started the task and it exited on its own within the monitor period.
 /// A canary is monitored for as long as it exists.
 fn counts_as_failure(
+    view: &StoreView,
     service: &Service,
     (update, config): (&UpdateStatus, &UpdateConfig),
     task: &Task,
@@ -195,13 +204,10 @@ fn counts_as_failure(
     let is_monitored = status
         .started
         .is_none_or(|started| started >= update.since && status.at.since(started) <= config.monitor);
-    // A successful exit is not a failure, unless the restart condition is `any`.
-    let is_expected =
-        status.state == TaskState::Complete && service.spec.task.restart.condition != RestartCondition::Any;
     task.revision == service.revision
         && restart::ended_by_itself(task)
         && !restart::was_lost(task)
         && status.at >= update.since
         && (is_monitored || task.slot.is_canary())
-        && !is_expected
+        && !one_offs::has_finished(view, service, task)
 }

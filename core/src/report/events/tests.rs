@@ -64,6 +64,7 @@ impl World {
 fn service(ids: &mut IdGen) -> Service {
     Service {
         pending: None,
+        release: Default::default(),
         id: ServiceId::mint(ids),
         meta: Meta::default(),
         spec: ServiceSpec {
@@ -136,6 +137,7 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
             reason: None,
             oom_kills: 0,
             has_anonymous_volumes: false,
+            listening: Default::default(),
         },
         not_before: None,
         sequence: 1,
@@ -144,6 +146,7 @@ fn task(ids: &mut IdGen, service: &Service, node: &Node) -> Task {
         stop: Default::default(),
         run: 0,
         dismissed: false,
+        is_provisional: false,
         generic: Default::default(),
         network_container: None,
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     model::{
-        Affinity, AutomationSpec, AutoscaleSpec, JobSchedule, JobStatus, Service, Timestamp, WallTime,
+        Affinity, AutomationSpec, AutoscaleSpec, JobSchedule, Service, Timestamp, WallTime,
         calendar::format_utc,
     },
     plan::{orchestrator::tasks::is_live, rebalancer, scheduler::affinity::AffinityRules},
@@ -24,7 +24,7 @@ pub fn automation(
     let spec = &service.spec.automation;
     let mut lines = Vec::new();
     if let Some(it) = &spec.schedule {
-        lines.extend(schedule(it, &service.automation.job, wall));
+        lines.extend(schedule(it, service, wall));
     }
     if let Some(AutoscaleSpec { min, max, .. }) = spec.autoscale {
         let count = service.spec.mode.replicas().unwrap_or_default();
@@ -54,12 +54,14 @@ pub fn automation(
     lines
 }
 
-fn schedule(schedule: &JobSchedule, status: &JobStatus, wall: WallTime) -> Vec<String> {
+fn schedule(schedule: &JobSchedule, service: &Service, wall: WallTime) -> Vec<String> {
+    let status = &service.automation.job;
     let calendar = match schedule.cron.calendar() {
         Ok(calendar) => calendar,
         Err(error) => return vec![format!("Schedule: on hold: {error}")],
     };
     let next = match calendar.next_after(status.handled_until) {
+        _ if service.is_stopped() => "stopped until the next start or deploy".to_owned(),
         _ if status.suspended => "suspended until `shoal job resume`".to_owned(),
         Some(next) => format!("next run at {}", calendar.format(next)),
         None => "no further run".to_owned(),

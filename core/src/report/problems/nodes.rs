@@ -2,30 +2,59 @@
 
 use super::{Observations, Problem, Subject};
 use crate::{
-    model::{Availability, Node, NodeCondition, NodeProblem, NodeProblemKind, NodeState, PathFault},
+    model::{Availability, Node, NodeCondition, NodeId, NodeProblem, NodeProblemKind, NodeState, PathFault},
     plan::upgrade,
     store::StoreView,
 };
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 pub(super) fn all(view: &StoreView, seen: &Observations<'_>) -> Vec<Problem> {
-    let nodes = || view.nodes().map(AsRef::as_ref);
-    // A ready node displaces one that had its address before.
-    let mut by_readiness = Vec::from_iter(nodes());
-    by_readiness.sort_by_key(|node| node.status.state == NodeState::Ready);
-    let peers = BTreeMap::from_iter(
-        by_readiness
-            .into_iter()
-            .filter_map(|node| Some((address(node)?, node))),
-    );
+    let peers = by_address(view);
     let mut problems = Vec::new();
-    for node in nodes() {
+    for node in view.nodes() {
         let own = of_node(node, seen, &peers)
             .into_iter()
             .filter(|problem| is_confirmed(node, problem, &peers));
         problems.extend(own.map(|problem| with_culprit(view, node, problem)));
     }
     problems
+}
+
+/// Returns the nodes that are not ready, and those that have probably just failed.
+pub(in crate::report) fn silent_nodes(view: &StoreView) -> BTreeSet<&NodeId> {
+    let peers = by_address(view);
+    let mut silent = BTreeSet::new();
+    for node in view.nodes() {
+        if node.status.state == NodeState::Ready {
+            let reports = node.description.iter().flat_map(|described| &described.problems);
+            let suspected = reports.filter_map(|report| {
+                let peer = peers.get(&report.peer?)?;
+                suspects(node, report, peer).then_some(&peer.id)
+            });
+            silent.extend(suspected);
+        } else {
+            silent.insert(&node.id);
+        }
+    }
+    silent
+}
+
+/// Returns the nodes by their addresses. A ready node displaces one that had its address before.
+fn by_address(view: &StoreView) -> BTreeMap<IpAddr, &Node> {
+    let mut nodes = Vec::from_iter(view.nodes().map(AsRef::as_ref));
+    nodes.sort_by_key(|node: &&Node| node.status.state == NodeState::Ready);
+    nodes
+        .into_iter()
+        .filter_map(|node| Some((address(node)?, node)))
+        .collect()
+}
+
+/// Returns whether the report shows that the peer has probably failed. A peer behind a firewall would report the same fault.
+fn suspects(node: &Node, report: &NodeProblem, peer: &Node) -> bool {
+    report.peer_may_be_dead && !misses(peer, node)
 }
 
 /// Adds the service that fills a disk to that problem.
@@ -87,7 +116,7 @@ fn of_report(node: &Node, report: &NodeProblem, peers: &BTreeMap<IpAddr, &Node>)
         {
             return None;
         }
-        if report.peer_may_be_dead && !misses(peer, node) {
+        if suspects(node, report, peer) {
             let cause = format!(
                 "the node {} does not respond to it, and has probably just failed",
                 peer.name()

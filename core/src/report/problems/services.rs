@@ -1,36 +1,24 @@
-//! The problems of a service: missing replicas, crash loops, stopped updates, failed or hung jobs, and outdated migrations.
+//! The problems of a service: missing replicas, crash loops, stopped updates, half-applied deploys, failed or hung jobs, and
+//! outdated migrations.
 
 use super::{Problem, Subject};
 use crate::{
     data::volumes,
-    model::{
-        JobRun, Mode, NodeState, RunState, Service, Task, TaskReason, TaskState, Timestamp, UpdateState,
-        WaitCode,
-    },
+    model::{JobRun, Mode, NodeState, RunState, Service, Task, TaskState, Timestamp, UpdateState},
     plan::{
         dependencies::completion,
-        orchestrator::{
-            job::is_between_runs,
-            slot::{SlotState, is_desired, state_of},
-            tasks::{is_live, is_unplaceable},
-        },
-        restart,
+        listeners,
+        orchestrator::{job::is_between_runs, slot::is_desired, tasks::is_live},
+        releases,
     },
-    report::{explain, limits},
+    report::{
+        explain, limits,
+        verdict::replica::{self, Fault, Replica, ReplicaState},
+    },
     request::{advice::Advice, second_writers},
     store::StoreView,
 };
 use std::{sync::Arc, time::Duration};
-
-/// A task that has not reached its next state in this time has stalled. It allows for a large image.
-const STALL_TIME: Duration = Duration::from_secs(5 * 60);
-
-/// A running replica is still in a crash loop if it has failed this often within the window.
-const CRASHES: usize = 3;
-const CRASH_WINDOW: Duration = Duration::from_secs(5 * 60);
-
-/// A service that succeeds and is restarted after such a delay is a periodic job in Swarm's style.
-const PERIODIC_DELAY: Duration = Duration::from_secs(30);
 
 /// A run is hung once it has made a scheduled time be skipped, and has lasted this long and twice as long as any recent one.
 const MIN_HUNG_TIME: Duration = Duration::from_secs(60);
@@ -56,6 +44,7 @@ pub fn of_service(view: &StoreView, service: &Service, now: Timestamp) -> Vec<Pr
                 "deploy the stack again, which repeats it",
             )
         }),
+        of_release(view, service, &subject),
         of_limits(view, service, &subject),
         of_pending(view, service, &subject, now),
     ];
@@ -105,19 +94,28 @@ fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Time
             "see `shoal node ls`, or change the constraints",
         ));
     }
-    let (kind, tasks) = slots
-        .values()
-        .find_map(|tasks| Some((slot_fault(view, service, tasks, now)?, tasks)))?;
-    let error = || tasks.iter().rev().find_map(|it| it.status.error.clone());
-    let reason = match kind {
-        "crash-loop" => error().unwrap_or_else(|| "its process keeps exiting".to_owned()),
-        "unhealthy" => "a replica fails its health check".to_owned(),
-        _ => explain::describe_slot(view, tasks, now).unwrap_or_default(),
-    };
+    let replicas = slots
+        .into_values()
+        .filter_map(|tasks| Replica::of(view, service, tasks, now));
+    let mut wanted =
+        replicas.filter(|replica| is_live(&replica.task) || is_desired(view, service, &replica.task.slot));
+    let (fault, replica) = wanted.find_map(|replica| match replica.state {
+        ReplicaState::Faulty(fault) => Some((fault, replica)),
+        _ => None,
+    })?;
     let name = &service.spec.name;
+    let (kind, reason) = describe_fault(view, service, &replica, fault, now);
     let (running, desired) = explain::counts(view, service);
-    let step = format!("see `shoal service why {name}` and `shoal service logs {name}`");
-    let node = tasks.iter().rev().find_map(|it| view.node(it.node.as_ref()?));
+    let step = if fault == Fault::Paused {
+        format!("run `shoal unpause {}`", replica.name(service))
+    } else {
+        format!("see `shoal service why {name}` and `shoal service logs {name}`")
+    };
+    let node = replica
+        .tasks
+        .iter()
+        .rev()
+        .find_map(|it| view.node(it.node.as_ref()?));
     let broken = node.filter(|it| it.status.state != NodeState::Ready || it.conditions().next().is_some());
     Some(Problem {
         origin: broken.map(|it| Subject::Node(it.name().to_owned())),
@@ -125,75 +123,66 @@ fn of_replicas(view: &StoreView, service: &Service, subject: &Subject, now: Time
     })
 }
 
-/// Returns the kind of a slot's problem. `tasks` are the slot's, oldest first.
-fn slot_fault(
+/// Returns the kind of a replica's problem, and its cause.
+fn describe_fault(
     view: &StoreView,
     service: &Service,
-    tasks: &[Arc<Task>],
+    replica: &Replica,
+    fault: Fault,
     now: Timestamp,
-) -> Option<&'static str> {
-    let Some(task) = tasks.iter().rfind(|task| is_live(task)) else {
-        let last = tasks.last()?;
-        let has_failed = last.status.state != TaskState::Complete
-            && state_of(view, tasks.iter()) == SlotState::Ended
-            && is_desired(view, service, &last.slot);
-        return has_failed.then_some(if service.spec.mode.is_job() {
-            "job-failed"
-        } else {
-            "replicas-missing"
-        });
-    };
-    let is_crash = |old: &&Arc<Task>| {
-        old.revision == task.revision
-            && matches!(old.status.state, TaskState::Failed | TaskState::Rejected)
-            && !restart::was_lost(old)
-            && now.since(old.status.at) < CRASH_WINDOW
-    };
-    let is_running = task.status.state == TaskState::Running;
-    // A replica that was lost with its node waits for a service that may have been lost too.
-    let is_stranded = task
-        .wait
-        .as_ref()
-        .is_some_and(|wait| wait.code == WaitCode::Dependency)
-        && tasks
-            .iter()
-            .filter_map(|old| view.node(old.node.as_ref()?))
-            .any(|node| node.status.state == NodeState::Down);
-    let is_blocked = is_stranded
-        || is_unplaceable(task)
-        || task
-            .wait
-            .as_ref()
-            .is_some_and(|it| it.code == WaitCode::VolumeNode);
-    let spec = &service.spec.task;
-    let has_succeeded = tasks
-        .iter()
-        .rfind(|it| !is_live(it))
-        .is_some_and(|it| it.status.state == TaskState::Complete);
-    let is_periodic = has_succeeded && spec.restart.delay >= Some(PERIODIC_DELAY);
-    if task.status.reason == Some(TaskReason::CheckFailing) && spec.container.keeps_files() {
-        Some("unhealthy")
-    } else if is_blocked && !is_held(view, task) {
-        Some("replicas-missing")
-    } else if (task.restarts.streak > 0 && !is_running && !is_periodic)
-        || tasks.iter().filter(is_crash).count() >= CRASHES
-    {
-        Some("crash-loop")
+) -> (&'static str, String) {
+    let task = &replica.task;
+    let missing = if service.spec.mode.is_job() && fault == Fault::Ended {
+        "job-failed"
     } else {
-        let since = task.status.at.max(task.not_before.unwrap_or_default());
-        let start_period = spec.container.health.as_ref().and_then(|it| it.start_period);
-        let limit = STALL_TIME.max(start_period.unwrap_or_default());
-        (!is_running && !task.is_dormant() && now.since(since) > limit).then_some("replicas-missing")
+        "replicas-missing"
+    };
+    match fault {
+        Fault::Failing | Fault::Unstable => {
+            let error = replica.last_failure().and_then(|last| last.status.error.clone());
+            (
+                "crash-loop",
+                error.unwrap_or_else(|| "its process keeps exiting".to_owned()),
+            )
+        }
+        Fault::Unhealthy => ("unhealthy", "a replica fails its health check".to_owned()),
+        Fault::Paused => ("paused", "a replica's processes are frozen".to_owned()),
+        Fault::Deaf(port) => (
+            "route-failing",
+            format!("a replica {}", listeners::describe(port)),
+        ),
+        Fault::Ended if task.status.state == TaskState::Complete => (
+            missing,
+            "a replica has exited with code 0, but its clients need it to keep running".to_owned(),
+        ),
+        Fault::Ended if replica.has_predecessor() => (
+            missing,
+            format!("a replica's successor {}", replica::describe(task)),
+        ),
+        Fault::Blocked if task.status.state == TaskState::Running => {
+            ("port-taken", task.status.message.clone())
+        }
+        Fault::Ended | Fault::Blocked | Fault::Stalled => (
+            missing,
+            explain::describe_slot(view, &replica.tasks, now).unwrap_or_default(),
+        ),
     }
 }
 
-/// Returns whether the task waits for a backup, restore or move of its data.
-fn is_held(view: &StoreView, task: &Task) -> bool {
-    let mut operations = view.volume_operations().filter(|it| it.holds_tasks());
-    operations.any(|it| {
-        volumes::locations(view, task)
-            .iter()
-            .any(|data| it.involves(&data.volume, &data.node))
+/// Reports the services that still run the release from which this one was rolled back.
+fn of_release(view: &StoreView, service: &Service, subject: &Subject) -> Option<Problem> {
+    let others = releases::left_behind(view, service);
+    let stack = &view.stack(service.stack.as_ref()?)?.spec.name;
+    (!others.is_empty()).then(|| {
+        let cause = format!(
+            "it was rolled back, but the rest of its deploy was not: {}",
+            others.join(", ")
+        );
+        subject.has(
+            "half-deployed",
+            cause,
+            format!("deploy a correction, or run `shoal stack rollback {stack}`"),
+        )
     })
 }
 

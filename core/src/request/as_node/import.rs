@@ -158,6 +158,7 @@ fn ended_task(tx: &Transaction<'_>, node: &NodeId, service: &Service, old: &Task
         stop: StopOptions::default(),
         run: 0,
         dismissed: false,
+        is_provisional: false,
     }
 }
 

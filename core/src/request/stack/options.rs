@@ -33,6 +33,10 @@ pub struct DeployOptions {
     /// The contents of the external secrets to create if they do not exist, by their names in the cluster.
     pub generated: BTreeMap<String, PayloadContent>,
     pub project: Option<super::ProjectClaim>,
+    /// The facts of the compose file that decide whether services are rolled back together, by their names in that file.
+    pub sources: BTreeMap<String, super::ServiceSource>,
+    /// Whether the spec is that of an earlier deploy.
+    pub is_rollback: bool,
 }
 
 impl DeployOptions {

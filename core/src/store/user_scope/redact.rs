@@ -65,6 +65,9 @@ fn redact_service(service: &mut Service) {
     if let Some(update) = &mut service.update {
         redact_routes(&mut update.moved_routes);
     }
+    if let Some(previous) = &mut service.release.previous {
+        redact_routes(&mut previous.moved_routes);
+    }
 }
 
 fn redact_spec(spec: &mut ServiceSpec) {

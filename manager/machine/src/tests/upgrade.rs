@@ -43,6 +43,7 @@ fn old_log(ids: &mut IdGen, further: Vec<Change>) -> RestoredState {
         completion: None,
     };
     let service = Service {
+        release: Default::default(),
         pending: None,
         id: service,
         meta: Meta::default(),

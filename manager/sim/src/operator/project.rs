@@ -23,6 +23,14 @@ pub(crate) const RENAMED_SUFFIX: &str = "-renamed";
 /// The image of a release whose tasks fail at their start, for as long as faults are injected.
 pub(crate) const BAD_IMAGE: &str = "busybox:bad";
 
+/// The image of a release that does not listen on the port of its routes, for as long as faults are injected.
+pub(crate) const DEAF_IMAGE: &str = "busybox:deaf";
+
+/// The image of a release that takes seconds to download, which often fails.
+pub(crate) const SLOW_IMAGE: &str = "busybox:slow";
+
+pub(crate) const ROUTE_PORT: u16 = 80;
+
 /// The variable with the milliseconds after which a task completes.
 pub(crate) const DURATION_VARIABLE: &str = "DURATION";
 
@@ -103,7 +111,15 @@ impl Project {
     /// deploys rename a service that has a volume, or take the volume from it.
     pub(super) fn deploy(&self, rng: &mut Rng) -> Request {
         let image = *rng
-            .pick(&["busybox:1", "busybox:2", "busybox:3", BAD_IMAGE])
+            .pick(&[
+                "busybox:1",
+                "busybox:2",
+                "busybox:3",
+                BAD_IMAGE,
+                BAD_IMAGE,
+                DEAF_IMAGE,
+                SLOW_IMAGE,
+            ])
             .unwrap_or(&BAD_IMAGE);
         let services = self.services.iter().enumerate().map(|(part, spec)| {
             let mut spec = spec.clone();
@@ -115,6 +131,8 @@ impl Project {
                 "busybox:3" => None,
                 _ => Some(Bytes(64 << 20)),
             };
+            // This setting is no part of a container.
+            spec.task.container.stop_grace = rng.chance(200).then_some(Duration::from_secs(20));
             // No other service refers to the last one.
             let mounts = &mut spec.task.container.mounts;
             let may_change = part + 1 == self.services.len() && !mounts.is_empty();
@@ -315,7 +333,11 @@ fn update_config(role: Role, rng: &mut Rng) -> UpdateConfig {
 }
 
 fn routing(name: &str, role: Role, rng: &mut Rng) -> RoutingSpec {
-    let route = parse_route(&format!("host={}.test,port=80,tls=off", name.replace('_', "-"))).ok();
+    let route = parse_route(&format!(
+        "host={}.test,port={ROUTE_PORT},tls=off",
+        name.replace('_', "-")
+    ))
+    .ok();
     RoutingSpec {
         publish_from: Vec::new(),
         routes: if role == Role::Site {

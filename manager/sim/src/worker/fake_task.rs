@@ -6,7 +6,7 @@ use super::fake_disk::{FakeDisk, VolumeMount};
 use crate::{
     counters::{Counters, Fault},
     network::MS,
-    operator::{BAD_IMAGE, DURATION_VARIABLE},
+    operator::{BAD_IMAGE, DEAF_IMAGE, DURATION_VARIABLE, ROUTE_PORT, SLOW_IMAGE},
     rng::Rng,
 };
 use shoal_core::{
@@ -21,6 +21,9 @@ use shoal_core::{
 /// The longest time that a process takes to stop.
 const MAX_STOP_TIME: u64 = 6000 * MS;
 
+/// The longest time that a large image takes to download.
+const MAX_PULL_TIME: u64 = 5000 * MS;
+
 #[derive(Clone, Debug)]
 pub(crate) struct FakeTask {
     pub(crate) desired: DesiredState,
@@ -33,7 +36,11 @@ pub(crate) struct FakeTask {
     network_wait: Option<WaitCode>,
     process: Process,
     mount: Option<VolumeMount>,
-    is_bad_release: bool,
+    image: String,
+    /// When the node has the image.
+    pulled_at: u64,
+    /// Whether the process listens on the port of the operator's routes.
+    pub(crate) is_listening: bool,
     /// How long the process runs, if it ends by itself.
     duration: Option<u64>,
     was_lost: bool,
@@ -97,7 +104,9 @@ impl FakeTask {
                 restart: assignment.spec.restart.condition,
             },
             mount: VolumeMount::of(assignment),
-            is_bad_release: container.image == BAD_IMAGE,
+            image: container.image.clone(),
+            pulled_at: 0,
+            is_listening: false,
             duration: duration.map(|milliseconds| milliseconds * MS),
             was_lost: false,
             stops_at: None,
@@ -161,16 +170,22 @@ impl FakeTask {
             self.network_wait = None;
             return true;
         }
-        let before = self.state;
+        let before = (self.state, self.is_listening);
         self.state = match self.state {
             TaskState::New | TaskState::Pending | TaskState::Assigned => TaskState::Accepted,
             TaskState::Accepted => {
                 self.network_wait = [WaitCode::NetworkNotReady, WaitCode::PortTaken]
                     .get(rng.index(20))
                     .copied();
+                if self.image == SLOW_IMAGE {
+                    self.pulled_at = now + rng.between(0, MAX_PULL_TIME);
+                }
                 TaskState::Preparing
             }
-            TaskState::Preparing if fails && rng.chance(10) => TaskState::Rejected,
+            TaskState::Preparing if now < self.pulled_at => TaskState::Preparing,
+            TaskState::Preparing if fails && rng.chance(if self.image == SLOW_IMAGE { 300 } else { 10 }) => {
+                TaskState::Rejected
+            }
             TaskState::Preparing if self.mount.as_ref().is_none_or(|mount| disk.mount(mount)) => {
                 TaskState::Ready
             }
@@ -179,7 +194,7 @@ impl FakeTask {
                 self.healthy_after = now + rng.between(0, 400 * MS);
                 TaskState::Starting
             }
-            TaskState::Starting if fails && self.is_bad_release => TaskState::Failed,
+            TaskState::Starting if fails && self.image == BAD_IMAGE => TaskState::Failed,
             TaskState::Starting if now >= self.healthy_after => TaskState::Running,
             TaskState::Running if fails && rng.chance(6) => self.fail(connected, counters),
             TaskState::Running if self.duration.is_some_and(|it| now >= self.healthy_after + it) => {
@@ -187,7 +202,8 @@ impl FakeTask {
             }
             same => same,
         };
-        before != self.state
+        self.is_listening = self.state == TaskState::Running && !(fails && self.image == DEAF_IMAGE);
+        before != (self.state, self.is_listening)
     }
 
     /// Sends the stop signal, or lets the process exit. A process with data, and one in five others, needs seconds for that.
@@ -258,6 +274,10 @@ impl FakeTask {
                     .then_some(shoal_core::model::TaskReason::ContainerLost),
                 oom_kills: 0,
                 has_anonymous_volumes: false,
+                listening: (self.state == TaskState::Running)
+                    .then_some((ROUTE_PORT, self.is_listening))
+                    .into_iter()
+                    .collect(),
             },
             wait: self.current_network_wait().or(wait).map(|code| Wait {
                 code,

@@ -5,7 +5,7 @@ use crate::{
     client::Client,
     network::MS,
     operator::{Operator, STACK_PREFIX},
-    promises::placement,
+    promises::{placement, releases},
 };
 use shoal_core::{
     data::volumes::chores,
@@ -87,7 +87,9 @@ impl World {
         if let Some(task) = view.tasks().find(|task| view.service(&task.service).is_none()) {
             return Err(format!("task {} of a removed service is still there", task.id));
         }
-        self.check_workers(view)
+        self.check_workers(view)?;
+        let mut services = view.services().filter(|service| service.removal.is_none());
+        services.try_for_each(|service| releases::check_at_rest(view, service, &self.workers))
     }
 
     pub(super) fn describe_members(&self) -> String {

@@ -16,7 +16,7 @@ use shoal_api::{identity::new_secret, v1};
 use shoal_core::{
     data::volumes::policy,
     model::{IdGen, StackSpec},
-    request::{self, DeployOptions, Request, Response},
+    request::{self, DeployOptions, Request, Response, ServiceSource},
     review::{Finding, FindingCode, Gate},
     store::{resolve, stack_history},
 };
@@ -36,6 +36,9 @@ pub(super) struct StackWrite {
 /// Maximum number of the services, volumes or secrets that a request lists. It is more than a stack can have.
 const MAX_NAMES: usize = 10_000;
 
+/// Maximum length of the identifier of a build context, which is stored with its service.
+const MAX_CONTEXT_CHARS: usize = 64;
+
 pub(super) fn check_count(count: usize, names: &str) -> Result<(), Status> {
     if count > MAX_NAMES {
         return Err(Status::invalid_argument(format!(
@@ -52,6 +55,14 @@ fn deploy_options(message: &v1::DeployStackRequest) -> Result<DeployOptions, Sta
         .len()
         .max(message.generated_secrets.len());
     check_count(count, "skipped services and generated secrets")?;
+    check_count(message.sources.len(), "sources of services")?;
+    let source = |(name, source): (&String, &v1::ServiceSource)| {
+        let source = ServiceSource {
+            build_context: source.build_context.chars().take(MAX_CONTEXT_CHARS).collect(),
+            sets_failure_action: source.sets_failure_action,
+        };
+        (name.clone(), source)
+    };
     let generate = |name: &String| {
         (
             name.clone(),
@@ -66,6 +77,8 @@ fn deploy_options(message: &v1::DeployStackRequest) -> Result<DeployOptions, Sta
         stop_grace: message.stop_grace_ns.map(Duration::from_nanos),
         generated: message.generated_secrets.iter().map(generate).collect(),
         project: message.project.clone().map(TryInto::try_into).transpose()?,
+        sources: message.sources.iter().map(source).collect(),
+        is_rollback: false,
     })
 }
 

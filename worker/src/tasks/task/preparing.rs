@@ -72,11 +72,12 @@ impl TaskMachine {
         if self.should_stop() {
             return self.end(TaskOutcome::shutdown(None), now);
         }
-        // The task's predecessor may still use the plugin's volume or the writable layer, or write to an anonymous volume.
+        // The task's predecessor may still use the plugin's volume, the writable layer or a host port, or write to an anonymous volume.
         let is_exclusive = crate::tasks::translate::plugin_mounts(&self.task)
             .next()
             .is_some()
             || self.task.keeps_files()
+            || self.task.is_provisional
             || self.report.has_anonymous_volumes;
         if self.desired < DesiredState::Running && is_exclusive {
             self.phase = Phase::Deferred;

@@ -21,7 +21,7 @@ const DEPENDENCY_POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct InPlaceRestart {
-    policy: RestartPolicy,
+    pub(super) policy: RestartPolicy,
     link: Connectivity,
     /// An exit that no manager knows of: whether it was a success, and its time.
     unreported_exit: Option<(bool, Instant)>,

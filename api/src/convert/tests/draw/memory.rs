@@ -1,7 +1,10 @@
 //! Generates what a cluster remembers of stacks, and the changes that wait for their turn.
 
 use super::ValueGen;
-use shoal_core::model::{Maintenance, PendingAction, PendingChange, ProjectOrigin, StackMemory, StopOptions};
+use shoal_core::model::{
+    Maintenance, PendingAction, PendingChange, PreviousRelease, ProjectOrigin, ReleaseStatus, StackMemory,
+    StopOptions,
+};
 use std::collections::BTreeSet;
 
 impl ValueGen {
@@ -38,13 +41,30 @@ impl ValueGen {
 
     pub(super) fn pending_change(&mut self) -> PendingChange {
         PendingChange {
-            action: self.pick(&[PendingAction::Stop, PendingAction::Restart, PendingAction::Roll]),
+            action: self.pick(&[
+                PendingAction::Stop,
+                PendingAction::Restart,
+                PendingAction::Roll,
+                PendingAction::RollBack,
+            ]),
             stop: StopOptions {
                 grace: self.maybe(Self::duration),
                 signal: self.maybe(Self::text),
             },
             after: self.list(Self::service_id).into_iter().collect(),
             since: self.timestamp(),
+        }
+    }
+
+    pub(super) fn release(&mut self) -> ReleaseStatus {
+        ReleaseStatus {
+            previous: self.maybe(|d| PreviousRelease {
+                revision: d.number(),
+                moved_routes: d.list(Self::route),
+            }),
+            deploy: self.number(),
+            code: self.names(),
+            is_withdrawn: self.flag(),
         }
     }
 

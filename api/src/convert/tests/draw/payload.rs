@@ -64,6 +64,7 @@ impl ValueGen {
             meta: self.meta(),
             content: self.content(),
             template: self.flag(),
+            is_rotation: self.flag(),
             kept: self.maybe(|d| shoal_core::model::KeptSecret {
                 spec: d.payload_spec(),
                 data: d.list(Self::text).into_iter().collect(),

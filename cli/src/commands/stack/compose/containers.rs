@@ -6,7 +6,6 @@ use crate::{
     progress::{Watch, WatchEvent},
 };
 use anyhow::Result;
-use futures::StreamExt;
 use shoal_api::v1;
 use shoal_core::{
     model::{
@@ -14,10 +13,7 @@ use shoal_core::{
     },
     plan::restart,
 };
-use std::{collections::BTreeMap, pin::pin, time::Duration};
-
-/// The interval at which a condition is examined although nothing has changed, since it may depend on the time.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+use std::collections::BTreeMap;
 
 /// Services with their tasks.
 #[derive(Debug, Default)]
@@ -201,20 +197,15 @@ impl Container<'_> {
     }
 
     /// Returns whether the process has ended by itself, and the restart policy leaves it at that.
-    pub(super) fn has_ended(&self) -> bool {
+    fn has_ended(&self) -> bool {
         let is_done = self.service.spec.mode.is_job() && self.task.status.state == TaskState::Complete;
         self.is_current()
             && self.task.status.state.is_terminal()
             && (is_done || restart::is_final(&self.service.spec.task.restart, self.task))
     }
 
-    /// Returns whether the process runs, and no health check vouches for it.
-    pub(super) fn is_unchecked(&self) -> bool {
-        self.state() == State::Running && self.health().is_empty()
-    }
-
     /// Returns whether no deploy, stop or start has outdated the task.
-    pub(super) fn is_current(&self) -> bool {
+    fn is_current(&self) -> bool {
         self.task.revision == self.service.revision && !self.task.dismissed
     }
 
@@ -245,20 +236,12 @@ pub(in crate::commands::stack) async fn watch_until<T>(
         snapshot: true,
         ..v1::WatchRequest::default()
     };
-    let watch = Watch::open(connection, request).await?;
-    // As a stream, a reconnect in progress survives the timeout.
-    let mut batches = pin!(futures::stream::unfold(watch, |mut watch| async move {
-        Some((watch.next().await, watch))
-    }));
+    let mut watch = Watch::open(connection, request).await?;
     loop {
-        let batch = tokio::time::timeout(RECHECK_INTERVAL, batches.next())
-            .await
-            .ok()
-            .flatten();
-        for event in batch.transpose()?.into_iter().flatten() {
+        for event in watch.next().await? {
             match event {
                 WatchEvent::Reset => (state, is_complete) = (ProjectState::default(), false),
-                WatchEvent::SnapshotEnd { .. } => is_complete = true,
+                WatchEvent::SnapshotEnd => is_complete = true,
                 WatchEvent::Service(service) => drop(state.services.insert(service.id.clone(), *service)),
                 WatchEvent::ServiceRemoved(id) => state.services.retain(|known, _| known.as_str() != id),
                 WatchEvent::Task(task) => state.put_task(*task),

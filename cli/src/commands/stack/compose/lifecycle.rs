@@ -3,7 +3,6 @@
 use super::{
     Services, access,
     containers::{Container, ProjectState, State, watch_until},
-    startup::{self, Goal},
 };
 use crate::{
     commands::{
@@ -20,12 +19,16 @@ use crate::{
     failure::Exit,
     journal,
     output::{note_line, print},
+    progress::Wait,
     response::rpc_error,
     terminal::confirm,
 };
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use shoal_api::v1::{self, ServiceAction};
-use shoal_core::model::{Mode, Service, StopOptions, Task};
+use shoal_core::{
+    model::{Mode, Service, StartCondition, StopOptions},
+    report::verdict::Goal,
+};
 use std::{collections::BTreeSet, time::Duration};
 
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -115,26 +118,22 @@ pub(super) struct WaitArgs {
     services: Vec<String>,
 }
 
-/// Removes the completed migrations that are not among `names`. A server repeats one only on request.
-async fn skip_migrations(
-    destination: &Destination,
-    services: &mut Vec<Service>,
-    names: &[String],
-) -> Result<()> {
-    if destination.is_dev {
-        return Ok(());
-    }
-    let state = ProjectState::read(destination).await?;
+/// Removes the one-off services that are neither stopped nor among `names`. A server runs one again only on request.
+fn skip_one_offs(destination: &Destination, services: &mut Vec<Service>, all: &[Service], names: &[String]) {
+    let conditions = all.iter().flat_map(|service| &service.spec.depends_on);
+    let awaited = conditions.filter(|other| other.condition == StartCondition::Completed);
+    let awaited = BTreeSet::from_iter(awaited.map(|other| &other.service));
     services.retain(|service| {
-        let containers = state.containers(&service.id);
-        let has_succeeded = containers
+        let spec = &service.spec;
+        let is_one_off = awaited.contains(&spec.name) || (spec.mode.is_job() && !service.is_scheduled());
+        let is_named = names
             .iter()
-            .all(|container| container.has_ended() && container.exit_code() == Some(0));
-        let name = destination.short_name(&service.spec.name);
-        let is_named = names.iter().any(|named| named == name);
-        is_named || service.is_stopped() || !state.is_awaited(service) || !has_succeeded
+            .any(|name| name == destination.short_name(&spec.name));
+        destination.is_dev
+            || is_named
+            || !is_one_off
+            || (service.is_stopped() && !service.release.is_withdrawn)
     });
-    Ok(())
 }
 
 /// Returns whether the service would still have no replica after a start.
@@ -156,23 +155,55 @@ pub(super) async fn start(mut destination: Destination, args: &StartArgs) -> Res
         let message = format!(
             "service {name} is scaled to 0, so it has no container to start; use `shoal compose scale {name}=1`"
         );
-        ensure!(args.services.names.is_empty(), message);
+        ensure!(
+            args.services.names.is_empty() && !named.iter().all(has_no_replicas),
+            message
+        );
         journal::warn(message);
     }
     let all = destination.services().await?;
     let mut services = expand(named, &all, depends_on);
-    skip_migrations(&destination, &mut services, &args.services.names).await?;
-    start_in_order(&destination, &services).await?;
-    if args.wait {
-        startup::wait(
-            &destination,
-            &services,
-            Goal::Healthy(args.wait_timeout.map(Duration::from_secs)),
-        )
-        .await
+    skip_one_offs(&destination, &mut services, &all, &args.services.names);
+    start_as_deployed(&destination.connection, &services, &[]).await?;
+    await_start(
+        &destination,
+        Wait::of(&services, Goal::Started),
+        args.wait,
+        args.wait_timeout,
+    )
+    .await
+}
+
+/// Waits until the services have started on a laptop, or with `--wait` are healthy. On servers, they must be ready.
+pub(in crate::commands::stack) async fn await_start(
+    destination: &Destination,
+    mut wait: Wait,
+    needs_health: bool,
+    timeout: Option<u64>,
+) -> Result<()> {
+    let on_laptop = if needs_health {
+        Goal::Settled
     } else {
-        Ok(())
+        Goal::Started
+    };
+    for target in &mut wait.targets {
+        target.goal = if destination.is_dev {
+            on_laptop
+        } else {
+            Goal::Ready
+        };
     }
+    wait.limit = time_limit(timeout);
+    if destination.is_dev {
+        wait.silently(&destination.connection).await
+    } else {
+        wait.follow(&destination.connection).await
+    }
+}
+
+/// Converts `--wait-timeout`, in which 0 means no limit.
+pub(in crate::commands::stack) fn time_limit(seconds: Option<u64>) -> Option<Duration> {
+    seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs)
 }
 
 pub(super) async fn stop(mut destination: Destination, args: &StopArgs) -> Result<()> {
@@ -189,48 +220,37 @@ pub(super) async fn restart(mut destination: Destination, args: &RestartArgs) ->
             && dependencies.any(|dependency| dependency.restart && dependency.service == chosen.spec.name)
     };
     let mut services = expand(named, &all, follows);
-    skip_migrations(&destination, &mut services, &args.services.names).await?;
-    let state = ProjectState::read(&destination).await?;
-    let waves = waves(&services);
-    let is_ordered = has_safe_changes(&destination.connection).await?;
-    if is_ordered {
+    skip_one_offs(&destination, &mut services, &all, &args.services.names);
+    let connection = &destination.connection;
+    let since = Wait::now(connection).await?;
+    let await_restart = async |services: &[Service]| {
+        let mut wait = Wait::of(services, Goal::Started);
+        wait.since = since;
+        wait.targets
+            .iter_mut()
+            .for_each(|target| target.is_restart = true);
+        await_start(&destination, wait, false, None).await
+    };
+    if has_safe_changes(connection).await? {
         let request = v1::ChangeServicesRequest {
             in_order: true,
             // A server replaces its replicas one by one, so that the service stays available.
             rolling: !destination.is_dev,
             ..message(&services, ServiceAction::Restart, within(args.timeout))
         };
-        send(&destination.connection, &services, request).await?;
+        send(connection, &services, request).await?;
+        return await_restart(&services).await;
     }
-    for (index, wave) in waves.iter().enumerate() {
-        let restarted = async {
-            if !is_ordered {
-                begin_restart(&destination, wave, &state, args.timeout).await?;
-            }
-            await_restart(&destination, wave, &state).await
-        };
-        let rest = Vec::from_iter(
-            waves[index + 1..]
-                .iter()
-                .flatten()
-                .map(|service| service.spec.name.as_str()),
-        );
-        restarted.await.inspect_err(|_| {
-            if !rest.is_empty() {
-                note_line(&format!("Not restarted yet: {}", rest.join(", ")));
-            }
-        })?;
+    for wave in waves(&services) {
+        begin_restart(&destination, &wave, args.timeout).await?;
+        await_restart(&wave).await?;
     }
     Ok(())
 }
 
 /// Restarts one wave in a cluster whose upgrade is not finalised.
-async fn begin_restart(
-    destination: &Destination,
-    wave: &[Service],
-    state: &ProjectState,
-    timeout: Option<u64>,
-) -> Result<()> {
+async fn begin_restart(destination: &Destination, wave: &[Service], timeout: Option<u64>) -> Result<()> {
+    let state = ProjectState::read(destination).await?;
     let is_rolled = |service: &Service| {
         !destination.is_dev && !service.spec.mode.is_job() && !state.has_finished(service)
     };
@@ -242,7 +262,7 @@ async fn begin_restart(
     for service in rolled {
         let wait = service::WaitArgs {
             detach: true,
-            quiet: true,
+            ..service::WaitArgs::default()
         };
         force_update(&destination.client, &service.spec.name, wait).await?;
     }
@@ -253,38 +273,6 @@ async fn begin_restart(
         within(timeout),
     )
     .await
-}
-
-/// Waits until the services have had their turn, and run again. `before` is the state before the request.
-async fn await_restart(destination: &Destination, wave: &[Service], before: &ProjectState) -> Result<()> {
-    let examine = |state: &ProjectState| {
-        if state.services().any(|service| service.pending.is_some()) {
-            return Ok(None);
-        }
-        let is_rolled = |old: &Service| {
-            state
-                .services()
-                .any(|service| service.id == old.id && service.revision != old.revision)
-        };
-        let (rolled, others): (Vec<_>, Vec<_>) = wave.iter().cloned().partition(is_rolled);
-        for service in others.iter().filter(|service| !service.runs_on_request()) {
-            let is_old = |task: &Task| before.tasks(&service.id).any(|old| old.id == task.id);
-            ensure!(
-                !state
-                    .tasks(&service.id)
-                    .any(|task| task.is_wanted() && is_old(task)),
-                "{} was not restarted, because it was changed meanwhile or a service before it failed",
-                service.spec.name
-            );
-        }
-        Ok(Some((rolled, others)))
-    };
-    let (rolled, others) = watch_until(&destination.connection, wave, examine).await?;
-    let ids = rolled.iter().map(|service| service.id.to_string()).collect();
-    service::WaitArgs::default()
-        .wait(&destination.connection, ids)
-        .await?;
-    startup::wait(destination, &others, Goal::Started).await
 }
 
 pub(super) async fn kill(mut destination: Destination, args: &KillArgs) -> Result<()> {
@@ -336,15 +324,16 @@ pub(super) async fn scale(mut destination: Destination, args: ScaleArgs) -> Resu
             replicas: scale.replicas,
         };
         set_replicas(&destination.connection, args.scales.iter().map(qualify).collect()).await?;
-        let ids = services.iter().map(|service| service.id.to_string()).collect();
-        return service::WaitArgs::default()
-            .wait(&destination.connection, ids)
+        return Wait::of(&services, Goal::Ready)
+            .follow(&destination.connection)
             .await;
     }
     let mut options = UpOptions::of_services(names);
     (options.scale, options.no_deps) = (args.scales, args.no_deps);
     let services = up::deploy(&mut destination, &options).await?;
-    startup::wait(&destination, &services, Goal::Started).await
+    Wait::of(&services, Goal::Started)
+        .silently(&destination.connection)
+        .await
 }
 
 pub(super) async fn wait(mut destination: Destination, args: &WaitArgs) -> Result<()> {
@@ -412,7 +401,9 @@ pub(in crate::commands::stack) async fn start_in_order(
     services: &[Service],
 ) -> Result<()> {
     start_as_deployed(&destination.connection, services, &[]).await?;
-    startup::wait(destination, services, Goal::Started).await
+    Wait::of(services, Goal::Started)
+        .silently(&destination.connection)
+        .await
 }
 
 /// Starts the services without waiting, and scales them.
@@ -437,40 +428,14 @@ pub(in crate::commands::stack) async fn restart_now(
         within(timeout),
     )
     .await?;
-    startup::wait(destination, services, Goal::Started).await
+    Wait::of(services, Goal::Started)
+        .silently(&destination.connection)
+        .await
 }
 
 async fn await_stop(destination: &Destination, services: &[Service]) -> Result<()> {
-    let examine = |state: &ProjectState| {
-        for service in state.services() {
-            let is_live = |task: &Task| task.is_wanted() && !task.status.state.is_terminal();
-            ensure!(
-                service.pending.is_some() || service.is_stopped() || !state.tasks(&service.id).any(is_live),
-                "{} was not stopped, because another command has changed it",
-                service.spec.name
-            );
-            if state
-                .tasks(&service.id)
-                .any(|task| task.is_abandoned() && !task.status.state.is_terminal())
-            {
-                bail!(
-                    "a task of {} is on a node that is down, and stops only when that returns",
-                    service.spec.name
-                );
-            }
-        }
-        Ok(state
-            .services()
-            .all(|service| {
-                service.pending.is_none()
-                    && state
-                        .tasks(&service.id)
-                        .all(|task| task.status.state.is_terminal())
-            })
-            .then_some(()))
-    };
     tokio::select! {
-        result = watch_until(&destination.connection, services, examine) => result,
+        result = Wait::of(services, Goal::Stopped).silently(&destination.connection) => result,
         Some(error) = Box::pin(access::kill_failure(destination, services)) => Err(error),
     }
 }

@@ -113,6 +113,9 @@ pub(super) async fn containers(mut destination: Destination, args: &PsArgs) -> R
     } else {
         destination.select(&args.names).await?
     };
+    if services.is_empty() {
+        destination.refuse_absence(None)?;
+    }
     let state = ProjectState::of(&destination.connection, &destination.stack, services.clone()).await?;
     let states = [args.status.as_slice(), &args.filter].concat();
     let mut containers = state.containers_of(&services);

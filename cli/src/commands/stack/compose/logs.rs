@@ -75,7 +75,8 @@ impl StyleArgs {
 
 pub(super) async fn run(mut destination: Destination, args: LogsArgs) -> Result<()> {
     args.options.check()?;
-    let (services, state) = access::read(&mut destination, &args.services.names).await?;
+    let services = destination.select_deployed(&args.services.names).await?;
+    let state = ProjectState::read(&destination).await?;
     // Compose removes a container's log when it replaces the container. On servers, it may explain an incident.
     let is_server = !destination.is_dev;
     let mut hidden = Vec::new();
@@ -110,17 +111,23 @@ pub(super) async fn run(mut destination: Destination, args: LogsArgs) -> Result<
         args.options.clone(),
         view,
     );
-    if !args.options.follow {
-        return logs.print().await;
-    }
     let examine = |state: &ProjectState| {
         Ok(state
             .services()
             .all(|service| state.has_finished(service))
             .then_some(()))
     };
-    logs.follow_during(watch_until(&destination.connection, &services, examine))
-        .await
+    if args.options.follow {
+        logs.follow_during(watch_until(&destination.connection, &services, examine))
+            .await?;
+    } else {
+        logs.print().await?;
+    }
+    // A service that was removed may still have logs.
+    if services.is_empty() && logs.is_empty() {
+        destination.refuse_absence(names.first())?;
+    }
+    Ok(())
 }
 
 /// Prints the lines since the start of `up`, until `work` has ended and its last lines are out.

@@ -2,10 +2,7 @@
 //!
 //! On a laptop it first deploys the service's dependencies, as Compose does. On servers it changes nothing in the stack.
 
-use super::{
-    access::ProcessArgs,
-    startup::{self, Goal},
-};
+use super::access::ProcessArgs;
 use crate::{
     commands::{
         node::list_nodes,
@@ -20,6 +17,7 @@ use crate::{
         },
     },
     failure::{hinted, usage},
+    progress::Wait,
     response::rpc_error,
     spec::{
         CommandLine, Pair, Ports, parse_command_line, parse_pair, parse_ports, parse_volume, read_env_files,
@@ -27,7 +25,11 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
-use shoal_core::model::{Dependency, MountSource};
+use shoal_core::{
+    model::{MountSource, Service},
+    report::verdict::{Goal, Target},
+};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct RunArgs {
@@ -165,20 +167,27 @@ async fn start_dependencies(destination: &mut Destination, name: &str, options: 
     let selected = deployment.selected.clone();
     Box::pin(deployment.apply(destination, options)).await?;
     let services = up::services_named(destination, &selected).await?;
-    startup::wait(destination, &services, Goal::Meets(&conditions)).await
+    await_conditions(destination, &services, &conditions).await
 }
 
-/// Returns the service's dependencies, with their full names.
-fn conditions(deployment: &Deployment, name: &str) -> Vec<Dependency> {
-    let qualify = |other: &Dependency| Dependency {
-        service: format!("{}_{}", deployment.spec.name, other.service),
-        ..other.clone()
-    };
-    deployment.spec.services[name]
-        .depends_on
-        .iter()
-        .map(qualify)
+/// Returns the service's conditions, by the full names of its dependencies.
+fn conditions(deployment: &Deployment, name: &str) -> BTreeMap<String, Goal> {
+    let stack = &deployment.spec.name;
+    let dependencies = deployment.spec.services[name].depends_on.iter();
+    dependencies
+        .map(|other| (format!("{stack}_{}", other.service), other.condition.into()))
         .collect()
+}
+
+async fn await_conditions(
+    destination: &Destination,
+    services: &[Service],
+    conditions: &BTreeMap<String, Goal>,
+) -> Result<()> {
+    let mut wait = Wait::of(services, Goal::Started);
+    let target = |service| Some(Target::of(service, *conditions.get(&service.spec.name)?));
+    wait.targets.extend(services.iter().filter_map(target));
+    wait.silently(&destination.connection).await
 }
 
 /// Waits until the deployed dependencies meet the service's conditions. Fails if one is not deployed, or is stopped.
@@ -206,9 +215,8 @@ async fn await_dependencies(
             ),
         ));
     }
-    let mut conditions = conditions(deployment, &args.service);
-    conditions.retain(|other| services.iter().any(|service| service.spec.name == other.service));
-    startup::wait(destination, &services, Goal::Meets(&conditions)).await
+    let conditions = conditions(deployment, &args.service);
+    await_conditions(destination, &services, &conditions).await
 }
 
 /// Refuses the flags that would change the stack, or leave the user's files on a server.

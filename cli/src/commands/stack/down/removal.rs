@@ -58,6 +58,10 @@ pub(super) struct Remainder {
 }
 
 impl Volumes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.existing.is_empty()
+    }
+
     pub(super) async fn find(destination: &Destination, names: BTreeSet<String>) -> Result<Self> {
         let nodes = list_nodes(&destination.connection).await?;
         let ready = nodes

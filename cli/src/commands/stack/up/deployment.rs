@@ -2,8 +2,10 @@
 
 use super::{Conventions, UpOptions, images};
 use crate::{
+    commands::service::WaitArgs,
     commands::stack::{
         build::BuildMemory,
+        compose::lifecycle::time_limit,
         conventions::{self, Deployed},
         deploy::{self, DeployArgs, ProjectDeploy},
         destination::{Destination, services_of},
@@ -189,6 +191,10 @@ fn arguments(destination: &Destination, options: &UpOptions) -> DeployArgs {
         memory: BuildMemory {
             bytes: options.build_memory,
             is_limited: !is_dev,
+        },
+        wait: WaitArgs {
+            limit: time_limit(options.wait_timeout),
+            ..WaitArgs::default()
         },
         project: ProjectDeploy {
             ignores_dependencies: options.no_deps,

@@ -195,6 +195,7 @@ fn volume_keeps_name_from_before_stack_labels() {
         };
         let service = Service {
             pending: None,
+            release: Default::default(),
             id: ServiceId::mint(&mut ids),
             meta: Meta::default(),
             spec: ServiceSpec::default(),

@@ -92,6 +92,7 @@ impl World {
     fn service(&mut self, name: &str, networks: &[&NetworkId], published: Option<u16>) -> Service {
         let service = Service {
             pending: None,
+            release: Default::default(),
             id: ServiceId::mint(&mut self.ids),
             meta: Meta::default(),
             spec: ServiceSpec {
@@ -152,6 +153,7 @@ impl World {
             stop: Default::default(),
             run: 0,
             dismissed: false,
+            is_provisional: false,
         };
         self.apply(vec![task.clone().into()]);
         task

@@ -246,8 +246,9 @@ fn request(path: &str, stack: &str, task: &str) -> Value {
         }
         "Events" => json!({"since": 0, "until": crate::driver::wall_now().0}),
         "ListServices" | "ListStacks" | "ListNetworks" | "ListTasks" | "ListNodes" | "ListRoutes"
-        | "AwaitOperation" | "ListQuotas" | "ListProblems" | "ListVerdicts" | "ListVolumes" | "Version"
-        | "ListDeletedVolumes" | "WhoAmI" | "CreateLoginCode" | "Logout" | "Tunnel" => {
+        | "AwaitChange" | "AwaitOperation" | "ListQuotas" | "ListProblems" | "ListVerdicts"
+        | "ListVolumes" | "Version" | "ListDeletedVolumes" | "WhoAmI" | "CreateLoginCode" | "Logout"
+        | "Tunnel" => {
             json!({})
         }
         other => panic!("add a request for {other}"),

@@ -103,6 +103,7 @@ fn ended(number: u32) -> TaskAssignment {
         reason: None,
         oom_kills: 0,
         has_anonymous_volumes: false,
+        listening: Default::default(),
     };
     TaskAssignment {
         awaits_report: false,
@@ -128,6 +129,7 @@ fn ended(number: u32) -> TaskAssignment {
             stop: Default::default(),
             run: 0,
             dismissed: false,
+            is_provisional: false,
         },
         service_name: "service-0".to_owned(),
         stack_name: String::new(),
