@@ -87,6 +87,15 @@ impl Lan {
         result
     }
 
+    /// Takes the host's link down while `during` runs.
+    pub fn with_link_down<T>(&self, host: &Host, during: impl FnOnce() -> Result<T>) -> Result<T> {
+        let port = Self::port(host)?;
+        self.net.run("ip", &format!("link set {port} down"))?;
+        let result = during();
+        self.net.run("ip", &format!("link set {port} up"))?;
+        result
+    }
+
     /// Separates a host from the gateway, and thus from its visitors, while `during` runs. Other hosts still reach it.
     pub fn with_dead_public_link<T>(&self, host: &Host, during: impl FnOnce() -> Result<T>) -> Result<T> {
         self.with_cut(host, GATEWAY, during)

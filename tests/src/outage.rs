@@ -39,12 +39,7 @@ impl Outage {
     ) -> Result<()> {
         let mut wait = |length| observe_for(length, &mut observe);
         match self {
-            Self::LinkCut => {
-                let port = Lan::port(host)?;
-                lan.net.run("ip", &format!("link set {port} down"))?;
-                wait(length)?;
-                lan.net.run("ip", &format!("link set {port} up")).map(drop)
-            }
+            Self::LinkCut => lan.with_link_down(host, || wait(length)),
             Self::InboundLoss => with_loss(lan, host, "egress", || wait(length)),
             Self::OutboundLoss => with_loss(lan, host, "ingress", || wait(length)),
             Self::DaemonKilled => {

@@ -33,6 +33,9 @@ pub(crate) struct ExploreArgs {
     /// Run the operator that compares each command's report with what users can observe
     #[arg(long, conflicts_with_all = ["script", "refactoring", "deletions"])]
     changes: bool,
+    /// Run the operator that compares the exit code of each command that waits with what visitors get
+    #[arg(long, conflicts_with_all = ["script", "refactoring", "deletions", "changes"])]
+    verdicts: bool,
 }
 
 pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
@@ -44,6 +47,8 @@ pub(crate) fn run(args: &ExploreArgs) -> Result<()> {
     let mut test = slow_tests();
     let name = if args.script.is_some() {
         "a_random_operator"
+    } else if args.verdicts {
+        "random::rounds_of_verdicts"
     } else if args.changes {
         "random::rounds_of_changes"
     } else if args.deletions {

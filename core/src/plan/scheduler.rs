@@ -110,6 +110,10 @@ impl Scheduler {
             if task.status.state == TaskState::Pending && recorded != predecessor_stopping(view, task) {
                 self.task_changed(task);
             }
+            // Whether this task counts for the spread depends on its successor.
+            if successor::is_outdated(view, task) {
+                self.stale.extend(task.node.clone());
+            }
         }
     }
 

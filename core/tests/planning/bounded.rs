@@ -163,12 +163,13 @@ fn update_and_rollback_of_all_replicas_at_once() {
     );
     let runs = |revision| move |task: &Task| is_running(task) && task.revision == revision;
     let reference = "large".to_owned();
-    let spec = replicated(REPLICAS);
+    let mut spec = replicated(REPLICAS);
+    spec.task.container.image = "web:2".to_owned();
     let update = Request::UpdateService {
         reference,
         version: version(&world),
         spec,
-        force: true,
+        force: false,
     };
     run_with_small_request(&mut world, &update);
     assert_eq!(count(&world, "large", runs(2)), REPLICAS);

@@ -219,7 +219,7 @@ fn an_operator_may_keep_more_but_not_roll_that_back() {
     ];
     for edit in edits {
         let mut world = backed_up();
-        as_operator(&mut world, deploy(shop(edit))).unwrap();
+        as_operator(&mut world, deploy(with_new_image(shop(edit)))).unwrap();
         as_operator(&mut world, rollback()).unwrap();
         assert_eq!(
             world.view().stack_by_name("shop").unwrap().spec.backups,
@@ -514,6 +514,12 @@ pub(super) fn shop(edit: impl FnOnce(&mut StackSpec)) -> StackSpec {
     let policy = spec.backups.default.insert(BackupPolicy::new("far".into()));
     (policy.every, policy.keep.last) = (Some(HOUR), 5);
     edit(&mut spec);
+    spec
+}
+
+/// Gives a rollback something to undo.
+pub(super) fn with_new_image(mut spec: StackSpec) -> StackSpec {
+    db(&mut spec).task.container.image = "web:2".into();
     spec
 }
 

@@ -335,7 +335,7 @@ fn converge(world: &mut World) {
         let mut reports = BTreeMap::<NodeId, Vec<_>>::new();
         for task in world.view().tasks().filter(|task| task.node.is_some()) {
             let state = match task.desired {
-                DesiredState::Ready => continue,
+                DesiredState::Ready => TaskState::Ready,
                 DesiredState::Running => TaskState::Running,
                 DesiredState::Shutdown | DesiredState::Remove => TaskState::Shutdown,
             };

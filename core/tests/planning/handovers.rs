@@ -44,7 +44,7 @@ fn a_failed_download_leaves_the_old_task_serving() {
     each_setting(|mut shop| {
         let before = shop.task_ids("db");
         shop.release("app:2-missing").fails("shop_db");
-        assert_eq!(shop.pass(120).task_ids("db"), before);
+        assert_eq!(shop.pass(70).task_ids("db"), before);
         shop.roll_back("db").unwrap().succeeds();
         assert_eq!(shop.task_ids("db"), before);
     });
@@ -146,5 +146,18 @@ fn a_new_constraint_moves_only_the_tasks_that_break_it() {
             shop.task_ids("web").contains(&task.id),
             task.node.as_ref() == Some(&kept)
         );
+    }
+}
+
+#[test]
+fn replacing_all_replicas_at_once_keeps_them_spread() {
+    let mut shop = Shop::new([web()]);
+    add_node(&mut shop.world, "n2");
+    shop.edit("web").mode = Mode::Replicated { replicas: 4 };
+    shop.edit("web").update.parallelism = 0;
+    for release in 1..8 {
+        shop.release(&format!("app:{release}")).succeeds();
+        let tasks = shop.tasks("web");
+        assert_eq!(tasks.iter().filter(|task| task.node == tasks[0].node).count(), 2);
     }
 }

@@ -230,7 +230,10 @@ fn only_a_deploy_shortens_the_retention_and_that_is_a_loss() {
                 .volumes
                 .extend(own.map(|policy| ("shop_db".to_owned(), policy)));
         });
-        assert_eq!(codes(&mut world, &deploy(longer)), []);
+        assert_eq!(
+            codes(&mut world, &deploy(super::deploys::with_new_image(longer))),
+            []
+        );
         assert_eq!(codes(&mut world, &rollback()), []);
         assert_eq!(effective_policy(&world).keep.last, 100);
         assert_eq!(
@@ -254,7 +257,7 @@ fn deploys_and_rollbacks_keep_the_default_policy() {
     codes(&mut world, &without_backups(|_| {}));
     for request in [
         deploy(shop(|spec| *policy(spec) = default_policy())),
-        without_backups(|_| {}),
+        without_backups(|spec| db(spec).task.container.image = "web:2".into()),
         rollback(),
     ] {
         assert_eq!(codes(&mut world, &request), []);

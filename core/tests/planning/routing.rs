@@ -32,9 +32,13 @@ fn pass(world: &mut World, seconds: u64) {
     world.run_workers();
 }
 
-fn update(world: &mut World, force: bool, edit: impl FnOnce(&mut ServiceSpec)) {
+/// Updates `web`. A release gets a new image.
+fn update(world: &mut World, is_release: bool, edit: impl FnOnce(&mut ServiceSpec)) {
     let version = web(world).meta.version;
     let mut spec = web(world).spec.clone();
+    if is_release {
+        spec.task.container.image = format!("web:{}", version.0);
+    }
     edit(&mut spec);
     run(
         world,
@@ -42,7 +46,7 @@ fn update(world: &mut World, force: bool, edit: impl FnOnce(&mut ServiceSpec)) {
             reference: "web".to_owned(),
             version,
             spec,
-            force,
+            force: false,
         },
     );
 }

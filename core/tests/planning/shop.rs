@@ -5,7 +5,7 @@ use super::world::{World, service};
 use shoal_core::{
     model::{syntax::route::parse_route, *},
     report::verdict::{self, AwaitedChange, ChangeState, ChangeVerdict, Goal, Surroundings, Target},
-    request::{DeployOptions, Request, ServiceChange, rejection::Rejection},
+    request::{DeployOptions, Request, ServiceChange, ordered, rejection::Rejection},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -185,6 +185,9 @@ impl Shop {
         self.world.run_workers();
         for _ in 0..seconds {
             self.world.pass(Duration::from_secs(1));
+            if ordered::is_due(self.world.view()) {
+                self.world.request(&Request::ContinueChanges).unwrap();
+            }
             self.world.run_workers();
         }
         self

@@ -77,13 +77,15 @@ pub(crate) struct Worker {
     /// The volumes on the node's disk.
     pub(crate) volumes: BTreeSet<String>,
     pub(crate) is_downloading: bool,
+    /// Whether a pull has failed since the last heartbeat. A pull takes time, so only one fails in a second.
+    has_failed_pull: bool,
 }
 
 impl World {
     /// Returns the titles of the cluster's problems.
     pub(crate) fn problems(&self) -> Vec<String> {
         let seen = problems::Observations {
-            now: self.view().now(),
+            now: self.now,
             ..Default::default()
         };
         problems::list(self.view(), &seen)
@@ -356,6 +358,9 @@ impl World {
     }
 
     pub(crate) fn heartbeats(&mut self) {
+        self.workers
+            .values_mut()
+            .for_each(|worker| worker.has_failed_pull = false);
         let view = self.store.snapshot();
         let connected: Vec<_> = self
             .workers
@@ -581,7 +586,12 @@ impl Worker {
                 (DesiredState::Shutdown | DesiredState::Remove, _) => TaskState::Shutdown,
                 (_, TaskState::New | TaskState::Pending | TaskState::Assigned) => TaskState::Accepted,
                 (_, TaskState::Accepted) => TaskState::Preparing,
-                (_, TaskState::Preparing) if image.ends_with(MISSING) => TaskState::Rejected,
+                (_, TaskState::Preparing) if image.ends_with(MISSING) => {
+                    if std::mem::replace(&mut self.has_failed_pull, true) {
+                        continue;
+                    }
+                    TaskState::Rejected
+                }
                 (_, TaskState::Preparing) if image.ends_with(SLOW) && self.is_downloading => continue,
                 (_, TaskState::Preparing) => TaskState::Ready,
                 (DesiredState::Running, TaskState::Ready) => TaskState::Starting,

@@ -31,15 +31,21 @@ impl Scheduler {
         task: &Task,
         requirements: &Requirements,
     ) -> bool {
-        let Some(old_node) = predecessor(draft.view(), task).and_then(|old| old.node.clone()) else {
+        let Some(old) = predecessor(draft.view(), task).cloned() else {
+            return false;
+        };
+        let Some(old_node) = &old.node else {
             return false;
         };
         let select = |table: &_| NodeSelector::new(table, requirements).next(table, requirements);
-        let Some(node) = self.table.without_replica(&old_node, &task.service, select) else {
+        let Some(node) = self.table.without_replica(old_node, &task.service, select) else {
             return false;
         };
         let generic = self.place(&node, requirements);
         assign(draft, task, node, generic);
+        if is_superseded(draft.view(), &old) {
+            self.table.supersede_replica(old_node, &task.service);
+        }
         true
     }
 
@@ -105,6 +111,26 @@ impl Scheduler {
 pub(super) fn predecessor<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Arc<Task>> {
     view.tasks_of_slot(&task.service, &task.slot)
         .find(|old| old.id != task.id && is_live(old) && old.status.state == TaskState::Running)
+}
+
+/// Returns whether the task runs an earlier revision than its service, and would give way to a successor.
+pub(super) fn is_outdated(view: &StoreView, task: &Task) -> bool {
+    task.status.state == TaskState::Running
+        && view
+            .service(&task.service)
+            .is_some_and(|service| service.revision != task.revision)
+}
+
+/// Returns whether the task no longer counts for the spread, because its successor has a node. Under a limit of replicas per
+/// node it still counts, since that successor may fail.
+pub(super) fn is_superseded(view: &StoreView, task: &Task) -> bool {
+    let is_successor =
+        |other: &Arc<Task>| other.sequence > task.sequence && is_live(other) && !other.is_unassigned();
+    is_outdated(view, task)
+        && view
+            .service(&task.service)
+            .is_some_and(|service| service.spec.task.placement.max_replicas_per_node == 0)
+        && view.tasks_of_slot(&task.service, &task.slot).any(is_successor)
 }
 
 /// Returns whether the task must get no node yet, because it would start beside an older task of its slot, or because

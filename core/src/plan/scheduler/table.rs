@@ -4,7 +4,7 @@
 //! incrementally as the scheduler places tasks. Schedulable nodes are indexed by load, so placing one task
 //! does not scan all of them.
 
-use super::{Requirements, filter, generic, requirements::host_ports};
+use super::{Requirements, filter, generic, requirements::host_ports, successor};
 use crate::{
     model::{
         Bytes, CpuNanos, GenericResources, Node, NodeId, Protocol, PublishedPort, Resources, RevisionKey,
@@ -109,7 +109,7 @@ impl NodeInfo {
                 entry.reserve(&revision.task.reservations, host_ports(revision));
             }
             generic::hold(&mut entry.free_generic, &task.generic);
-            if is_live(task) {
+            if is_live(task) && !successor::is_superseded(view, task) {
                 entry.add_live(&task.service);
             }
         }
@@ -240,10 +240,16 @@ impl NodeTable {
         read: impl FnOnce(&Self) -> T,
     ) -> T {
         let count = self.get(id).map_or(0, |entry| entry.tasks_of(service));
-        self.set_replicas(id, service, count.saturating_sub(1));
+        self.supersede_replica(id, service);
         let result = read(self);
         self.set_replicas(id, service, count);
         result
+    }
+
+    /// Stops counting one replica of the service on the node.
+    pub(super) fn supersede_replica(&mut self, id: &NodeId, service: &ServiceId) {
+        let count = self.get(id).map_or(0, |entry| entry.tasks_of(service));
+        self.set_replicas(id, service, count.saturating_sub(1));
     }
 
     fn set_replicas(&mut self, id: &NodeId, service: &ServiceId, count: u32) {

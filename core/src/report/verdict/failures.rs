@@ -8,7 +8,10 @@ use super::{
     survey::{Surroundings, Survey},
 };
 use crate::{
-    model::{FailureAction, RollbackOrigin, Service, Task, TaskState, Timestamp, UpdateState, WaitCode},
+    model::{
+        FailureAction, RollbackOrigin, Service, Task, TaskState, Timestamp, UpdateState, UpdateStatus,
+        WaitCode,
+    },
     plan::{listeners, orchestrator::slot::is_updating, releases, restart},
 };
 use std::time::Duration;
@@ -72,20 +75,24 @@ impl Patience<'_, '_> {
         self.around.now >= start.max(self.since).after(BLOCKED_TIMEOUT)
     }
 
+    /// Returns the rollback with which the cluster undoes, or has undone, the change.
+    pub(super) fn automatic_rollback(&self, target: &Target) -> Option<&UpdateStatus> {
+        let service = self.survey.service;
+        service.update.as_ref().filter(|update| {
+            let is_within_wait = target.goal != Goal::Resumed && update.since >= self.since;
+            update.rollback_origin == Some(RollbackOrigin::Updater)
+                && target
+                    .revision
+                    .map_or(is_within_wait, |number| number != service.revision)
+        })
+    }
+
     /// Returns the failure if the service no longer has, or will not get, the revision that the command has asked for.
     pub(super) fn interference(&self, target: &Target) -> Option<Failure> {
         let view = self.around.view;
         let service = self.survey.service;
         let name = &service.spec.name;
-        let is_replaced = target.revision.is_some_and(|number| number != service.revision);
-        let rollback = service
-            .update
-            .as_ref()
-            .filter(|update| update.rollback_origin == Some(RollbackOrigin::Updater));
-        if let Some(update) = rollback
-            && (is_replaced
-                || (target.revision.is_none() && target.goal == Goal::Ready && update.since >= self.since))
-        {
+        if let Some(update) = self.automatic_rollback(target) {
             let reason = format!("{name} runs its earlier revision again: {}", update.message);
             let abandoned = |task: &Task| task.revision != service.revision && task.status.has_run();
             return (update.state == UpdateState::RolledBack)

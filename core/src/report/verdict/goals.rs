@@ -81,7 +81,12 @@ pub(super) fn examine(
         Goal::Settled if service.spec.mode.is_job() => Goal::Completed,
         goal => goal,
     };
-    let reached_at = reached_at(&patience, goal);
+    let is_undone = patience.automatic_rollback(target).is_some();
+    let reached_at = if is_undone {
+        None
+    } else {
+        reached_at(&patience, goal)
+    };
     if let Some(failure) = patience.failure(goal, reached_at.is_some()) {
         return failure.into();
     }

@@ -199,7 +199,7 @@ pub(super) fn check_effect(response: &Response, stack: &Stack, prune: bool) -> P
     )
     .with_hint(format!(
         "`shoal stack history {name}` lists its revisions, and --to selects one; a rollback keeps completed migrations, \
-         rotated secrets, required user namespaces{kept}"
+         rotated secrets, longer retentions of backups, required user namespaces{kept}"
     )))
 }
 

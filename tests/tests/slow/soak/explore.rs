@@ -18,6 +18,7 @@ mod records;
 mod refactoring;
 mod steps;
 mod testbed;
+mod verdicts;
 mod visitors;
 mod workload;
 

@@ -1,6 +1,6 @@
 //! Runs generated rounds with consecutive seeds from `SHOAL_EXPLORE_SEED`, for `SHOAL_EXPLORE_SECONDS`.
 
-use super::{Round, STEPS, changes, deletions, refactoring, report, setting};
+use super::{Round, STEPS, changes, deletions, refactoring, report, setting, verdicts};
 use anyhow::{Result, ensure};
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,11 @@ fn rounds_of_deletions_keep_every_record() -> Result<()> {
 #[test]
 fn rounds_of_changes_report_every_difference() -> Result<()> {
     run_rounds(changes::run_seed)
+}
+
+#[test]
+fn rounds_of_verdicts_match_what_visitors_get() -> Result<()> {
+    run_rounds(verdicts::run_seed)
 }
 
 /// Runs at least one round. A failed round does not stop the others.

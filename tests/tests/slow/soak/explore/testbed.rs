@@ -8,7 +8,8 @@ use super::{
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use shoal_tests::{
-    Background, Host, HostOptions, Lan, Webhook, cluster_with, finish, folder_store, json_lines, until,
+    Background, Host, HostOptions, Lan, Registry, Webhook, cluster_with, finish, folder_store, json_lines,
+    until,
 };
 use std::{
     cell::RefCell,
@@ -124,6 +125,7 @@ impl Testbed {
         let options = HostOptions {
             disk: has_disks.then_some("768m"),
             ext4: true,
+            daemon_args: Registry::daemon_args(),
             ..HostOptions::default()
         };
         let hosts = cluster_with(&lan, &NODES[..managers], &NODES[managers..], &options)?;
