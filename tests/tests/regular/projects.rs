@@ -3,6 +3,7 @@
 mod compose;
 mod review;
 mod secrets;
+mod verdicts;
 
 use anyhow::{Result, ensure};
 use shoal_tests::{Background, Host, Lan, WAIT_TIMEOUT, cluster, dist, finish, until};
