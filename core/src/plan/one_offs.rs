@@ -89,7 +89,12 @@ pub(crate) fn awaited_run<'a>(view: &'a StoreView, service: &'a Service) -> Opti
 /// Describes the wait for a one-off service's running task.
 pub(crate) fn describe_wait(one_off: &Service) -> String {
     let name = &one_off.spec.name;
-    format!("waits for the running task of {name} to finish; `shoal service scale {name}=0` ends that task")
+    let command = if one_off.spec.mode.is_global() {
+        format!("rm {name}")
+    } else {
+        format!("scale {name}=0")
+    };
+    format!("waits for the running task of {name} to finish; `shoal service {command}` ends that task")
 }
 
 fn is_in_progress(service: &Service, task: &Task) -> bool {

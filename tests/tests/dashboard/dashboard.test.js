@@ -146,6 +146,8 @@ test("an operator restarts, promotes, rolls back and runs a job", async () => {
   const tab = await openAs("olga", "operator");
   await visit("services/shop_api/revisions", tab);
   await act("Restart", "service update --force shop_api", tab);
+  await card("Rollout", tab).getByText("Completed", { exact: true }).waitFor();
+  shoal("service update --env-add RELEASE=2 shop_api");
   await act("Promote", "service promote shop_api", tab);
   await card("Rollout", tab).getByText("Completed", { exact: true }).waitFor();
   await act("Roll back", "service rollback shop_api", tab);

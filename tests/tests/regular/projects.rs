@@ -19,7 +19,7 @@ x-shoal:
 services:
   web:
     image: busybox:1
-    command: sh -c 'echo first; touch /data/up; exec sleep 999'
+    command: sh -c 'echo first; touch /data/up; exec httpd -f'
     init: true
     environment: {KEY: '${KEY:?}'}
     volumes: [data:/data, kept:/kept]

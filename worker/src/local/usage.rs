@@ -100,7 +100,7 @@ pub(crate) fn spawn(
         proxy: proxy.clone(),
         routed,
         cpu_times: BTreeMap::new(),
-        responses: None,
+        responses: (Instant::now(), ResponseCounts::new()),
         failures: FailedRequests::default(),
     };
     (
@@ -116,7 +116,7 @@ struct Sampler {
     proxy: ProxyMetrics,
     routed: watch::Receiver<RoutedServices>,
     cpu_times: BTreeMap<ContainerId, (Instant, Duration)>,
-    responses: Option<(Instant, ResponseCounts)>,
+    responses: (Instant, ResponseCounts),
     failures: FailedRequests,
 }
 
@@ -125,6 +125,8 @@ type ResponseCounts = BTreeMap<ServiceId, (u64, u64)>;
 
 impl Sampler {
     async fn run(mut self, usage: RecordedUsage, mut due: Instant) {
+        // The proxy outlives the daemon, so its counters need not begin at zero.
+        self.responses.1 = self.proxy.status(false).await.responses;
         loop {
             sleep_until(due).await;
             let mut samples = self.sample_requests().await;
@@ -140,20 +142,17 @@ impl Sampler {
     }
 
     async fn sample_requests(&mut self) -> ServiceSamples {
-        let previous = self.responses.take();
+        let (at, before) = std::mem::replace(&mut self.responses, (Instant::now(), ResponseCounts::new()));
         if self.routed.borrow().is_empty() {
             return ServiceSamples::new();
         }
         let counts = self.proxy.status(false).await.responses;
-        if let Some((_, before)) = &previous {
-            for (service, entry) in self.failures.add(before, &counts, crate::clock::wall()) {
-                self.board.history().record(&service, entry);
-            }
+        for (service, entry) in self.failures.add(&before, &counts, crate::clock::wall()) {
+            self.board.history().record(&service, entry);
         }
-        // The proxy outlives the daemon, so the first reading is only a baseline.
-        let samples = previous.map(|(at, before)| request_rates(&before, &counts, at.elapsed()));
-        self.responses = Some((Instant::now(), counts));
-        samples.unwrap_or_default()
+        let samples = request_rates(&before, &counts, at.elapsed());
+        self.responses = (Instant::now(), counts);
+        samples
     }
 
     /// Returns the usage of each task, and adds it to the sample of its service.

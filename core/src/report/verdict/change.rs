@@ -161,6 +161,7 @@ pub fn judge(around: &Surroundings<'_>, change: &AwaitedChange) -> ChangeVerdict
             }
         }
     }
+    verdict.warnings.dedup();
     verdict.services.sort_by(|a, b| a.name.cmp(&b.name));
     verdict.services.dedup_by(|a, b| a.service == b.service);
     // The service that has failed by itself explains those that have only followed it.

@@ -136,10 +136,16 @@ pub(super) fn without_service(around: &Surroundings<'_>, target: &Target) -> Exa
             None => return Examination::pending(format!("the tasks of {name} are stopping")),
         }
     }
-    let describe =
-        |node| format!("node {node} is down, and stops the containers of {name} when it comes back");
+    let names = Vec::from_iter(down).join(", ");
+    let warning = format!(
+        "not waiting for nodes that are down ({names}): each stops its containers when it comes back"
+    );
     Examination {
-        warnings: down.into_iter().map(describe).collect(),
+        warnings: if names.is_empty() {
+            Vec::new()
+        } else {
+            vec![warning]
+        },
         ..Examination::default()
     }
 }

@@ -154,7 +154,7 @@ fn rollback_needs_usable_target() {
     };
     let (code, message) = rejected(&mut world, None);
     assert_eq!(code, RejectionCode::NotFound);
-    assert!(message.contains("no revision before"), "{message}");
+    assert!(message.contains("no earlier release"), "{message}");
     world.rewrite(|spec| spec.task.networks = vec![joined("back")], false);
     world.execute(&Request::RemoveNetwork {
         reference: "front".to_owned(),

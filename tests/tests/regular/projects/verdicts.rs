@@ -39,10 +39,10 @@ fn commands_on_a_server_report_the_leaders_verdict() -> Result<()> {
         ),
         ("! shoal compose start spare", "scaled to 0"),
         (
-            "shoal compose stop web; shoal compose run -P web sh -c 'exit 7' || echo code $?",
+            "shoal compose stop web; shoal compose run -p 8085:80 web sh -c 'exit 7' || echo code $?",
             "code 7",
         ),
-        ("shoal compose run -P web true && echo done", "done"),
+        ("shoal compose run -p 8085:80 web true && echo done", "done"),
         ("! shoal compose run -p 8090:80 web sleep 100", "8090"),
         (
             "shoal volume backup --to far shop_data; shoal volume restore shop_data; shoal service ls",

@@ -98,10 +98,14 @@ fn a_taken_port_and_a_failed_health_check_are_explained() -> Result<()> {
     let host = Host::with_busybox("taken")?;
     let net = host.net()?;
     let _other = net.inside(|| TcpListener::bind("0.0.0.0:80"))??;
-    create_web(
+    let created = create_web(
         &host,
         "--route web.localhost:8000 --health-http 8000/index.html --health-interval 100ms --health-start-period 1m",
-    )?;
+    );
+    ensure!(
+        format!("{created:?}").contains("cannot listen on port 80"),
+        "{created:?}"
+    );
     wait_for("cannot listen on port 80", || {
         Ok(String::from_utf8(host.shoal_output(&["route", "ls"])?.stderr)?)
     })?;

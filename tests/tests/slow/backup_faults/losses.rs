@@ -201,6 +201,8 @@ impl Site {
     }
 
     fn scale_to_zero(&mut self) -> Result<()> {
+        // A deploy would wait for the running job.
+        self.one.shoal(&["service", "scale", "--detach", "app_job=0"])?;
         self.deploy(false)?;
         self.two.restart_daemon()?;
         shoal_tests::wait_nodes(&self.one, 2)?;
