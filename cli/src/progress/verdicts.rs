@@ -62,7 +62,7 @@ impl<'c> Verdicts<'c> {
                     break response.try_into()?;
                 }
                 Err(status) if is_unsupported(&status) => {
-                    self.copy = Some(StateCopy::open(self.connection).await?)
+                    self.copy = Some(StateCopy::open(self.connection).await?);
                 }
                 Err(status) => return Err(rpc_error(status)),
             }
@@ -130,7 +130,7 @@ impl<'c> StateCopy<'c> {
                 let response = response?;
                 match &response.response {
                     Some(Response::SnapshotEnd(end)) => {
-                        self.clock = Some((Timestamp(end.now), Instant::now()))
+                        self.clock = Some((Timestamp(end.now), Instant::now()));
                     }
                     Some(Response::Resync(_)) => self.clock = None,
                     _ => {}

@@ -114,7 +114,7 @@ fn a_change_without_effect_on_a_container_replaces_none() {
             spec.task
                 .placement
                 .constraints
-                .push("node.hostname==n1".to_owned())
+                .push("node.hostname==n1".to_owned());
         },
     ];
     let mut shop = Shop::running([web()]);

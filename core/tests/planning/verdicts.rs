@@ -13,6 +13,8 @@ use shoal_core::{
 };
 use std::time::Duration;
 
+type Command = fn(&Shop) -> Request;
+
 const ONE_JOB: Mode = Mode::ReplicatedJob {
     completions: 1,
     concurrent: 1,
@@ -342,10 +344,10 @@ fn another_command_that_replaces_stops_or_removes_the_service_fails_the_change()
     let remove = |_: &Shop| Request::RemoveService {
         reference: "shop_web".to_owned(),
     };
-    let others: [(&dyn Fn(&Shop) -> Request, &str); 3] = [
-        (&update, "another command changed"),
-        (&stop, "has stopped it"),
-        (&remove, "was removed"),
+    let others: [(Command, &str); 3] = [
+        (update, "another command changed"),
+        (stop, "has stopped it"),
+        (remove, "was removed"),
     ];
     for (other, expected) in others {
         let mut shop = Shop::running([web()]);

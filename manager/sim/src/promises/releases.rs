@@ -24,7 +24,7 @@ pub(crate) fn check_event(view: &StoreView, event: &Event) -> Result<(), String>
     };
     match &event.old {
         Some(Object::Task(old)) => {
-            check_handover(view, service, old, task).and(check_adoption(view, old, task))?
+            check_handover(view, service, old, task).and(check_adoption(view, old, task))?;
         }
         _ if view.task(&task.id).is_some() => check_not_withdrawn(view, service, task)?,
         _ => {}

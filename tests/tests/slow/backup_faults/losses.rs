@@ -95,6 +95,10 @@ impl Site {
 
     /// Deploys the stack. If it is not active, no task runs once the job has completed.
     fn deploy(&self, is_active: bool) -> Result<()> {
+        if !is_active {
+            // The deploy would wait for the running job.
+            self.one.shoal(&["service", "scale", "--detach", "app_job=0"])?;
+        }
         let mut stack = STACK_HEAD.to_owned();
         let (replicas, seconds, host) = if is_active {
             (1, 9999, "two")
@@ -201,8 +205,6 @@ impl Site {
     }
 
     fn scale_to_zero(&mut self) -> Result<()> {
-        // A deploy would wait for the running job.
-        self.one.shoal(&["service", "scale", "--detach", "app_job=0"])?;
         self.deploy(false)?;
         self.two.restart_daemon()?;
         shoal_tests::wait_nodes(&self.one, 2)?;
