@@ -48,7 +48,7 @@ fn commands_on_a_server_report_the_leaders_verdict() -> Result<()> {
             "shoal volume backup --to far shop_data; shoal volume restore shop_data; shoal service ls",
             "0/0",
         ),
-        ("! PORT=8090 shoal up", "a port of shop_web is not published"),
+        ("! PORT=8090 shoal up", "8090/tcp is taken"),
     ] {
         expect(host, script, &[part])?;
     }
