@@ -1,6 +1,6 @@
 //! Tests of when an old task stops for its successor, and of the changes that replace no task.
 
-use super::data::{add_node, set_availability};
+use super::data::{self, add_node, set_availability};
 use super::shop::{Shop, app, port, web};
 use shoal_core::{model::*, request::Request};
 use std::time::Duration;
@@ -8,8 +8,14 @@ use std::time::Duration;
 type Edit = fn(&mut ServiceSpec);
 
 /// Settings with which two tasks of the service fit on a node, and settings with which they do not.
-const NEEDS: [Edit; 4] = [
+const NEEDS: [Edit; 5] = [
     |_| {},
+    |spec| {
+        spec.task.container.mounts = data::service("db", 1, data::volume("tables"))
+            .task
+            .container
+            .mounts;
+    },
     |spec| spec.ports.push(port(PortMode::Host)),
     |spec| spec.task.reservations.memory = Bytes(6 << 30),
     |spec| spec.task.placement.max_replicas_per_node = 1,

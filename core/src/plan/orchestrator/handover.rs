@@ -26,7 +26,7 @@ enum Handover {
     Later(Option<Timestamp>),
 }
 
-/// Stops the slot's live tasks beside `current`, except for one that must go on for now. Returns when to look again.
+/// Stops the slot's live tasks beside `current`, except for one whose successor is not ready. Returns when to look again.
 pub(crate) fn stop_predecessors(
     draft: &mut Draft<'_>,
     service: &Service,
